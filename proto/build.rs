@@ -3,7 +3,8 @@
 
 use std::fmt::Write as _;
 
-/// Fields that hold much: decoded they are a part of what was received, not a copy of it.
+/// Large binary fields. They are generated as `Bytes`, so that decoding shares the receive buffer instead of copying
+/// it.
 const LARGE: &[&str] = &[
     ".sheaf.v1.BlockValue.value",
     ".sheaf.v1.Compute.message",

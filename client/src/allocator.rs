@@ -1,15 +1,19 @@
-//! How the C library's allocator is to hold memory. Every process of a cluster decodes row groups on many
-//! threads: with an arena a thread and a threshold that grows with what is freed, it keeps up to half as much again as
-//! the data takes. Other C libraries than GNU's are left as they are.
+//! Memory allocator tuning for glibc `malloc`.
+//!
+//! Every process of a cluster decodes Parquet row groups on many threads. With glibc's defaults (one arena per thread
+//! and a dynamic `mmap` threshold), a process holds up to 50% more memory than its data needs. Other C libraries are
+//! left unchanged.
 
-/// Sets the allocator up; called first, before there are threads.
+/// Configures the allocator. Must be called at startup, before any thread is spawned.
 pub(crate) fn settle() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     gnu();
 }
 
-/// A worker that may take so much memory keeps a share of it rather than to give it back and ask again for each batch of a
-/// query, which cost a tenth of its CPU time.
+/// Scales the allocator's thresholds to a worker's memory limit.
+///
+/// The worker then retains some freed memory instead of returning it to the operating system and requesting it again
+/// for each batch of a query, which costs about 10% of its CPU time.
 pub(crate) fn settle_for(memory_bytes: u64) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     thresholds(memory_bytes);
@@ -17,20 +21,24 @@ pub(crate) fn settle_for(memory_bytes: u64) {
     let _ = memory_bytes;
 }
 
-/// Buffers of this size and more are mapped, and go back to the system when they are freed: at least, at most (the most that
-/// the library takes); in between a 64th of the memory.
+/// Lower and upper bound of the `mmap` threshold, which is 1/64 of the memory limit. Allocations above the threshold
+/// return to the operating system when they are freed. The upper bound is the largest value that glibc accepts.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 const MAPPED: [u64; 2] = [2 << 20, 32 << 20];
 
-/// Free memory at the end of an arena up to which it is kept: at least, at most; in between a 32nd of the memory.
+/// Lower and upper bound of the trim threshold, which is 1/32 of the memory limit. An arena retains up to this much
+/// free memory at its end.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 const KEPT: [u64; 2] = [8 << 20, 64 << 20];
 
-/// What an arena grows by at least.
+/// Minimum number of bytes by which an arena grows.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 const GROWTH: i32 = 4 << 20;
 
-/// Arenas: few enough to hold little back, enough that threads seldom wait (small buffers are each thread's own).
+/// Sets the number of arenas, their growth and the initial thresholds.
+///
+/// There are few enough arenas to limit retained memory, and enough to keep lock contention low. Small allocations come
+/// from per-thread caches.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn gnu() {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -47,11 +55,11 @@ fn thresholds(memory_bytes: u64) {
     set("MALLOC_TRIM_THRESHOLD_", libc::M_TRIM_THRESHOLD, share(32, KEPT));
 }
 
-/// Sets what the user's environment leaves open.
+/// Sets a `mallopt` parameter, unless the user has set `variable` or `GLIBC_TUNABLES`.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn set(variable: &str, parameter: i32, value: i32) {
     if std::env::var_os(variable).is_none() && std::env::var_os("GLIBC_TUNABLES").is_none() {
-        // SAFETY: mallopt takes two plain numbers and changes tunables of the allocator, under its own lock.
+        // SAFETY: `mallopt` takes two integers and changes the allocator's settings under the allocator's own lock.
         unsafe { libc::mallopt(parameter, value) };
     }
 }

@@ -1,5 +1,6 @@
-//! Which cluster a command talks to, and the connection to it. Flags come before the environment, the
-//! environment before the context file.
+//! Cluster connection: resolves the coordinator address and credentials, and opens gRPC clients (tonic).
+//!
+//! Flags take precedence over environment variables, which take precedence over the context file.
 
 use std::path::Path;
 
@@ -16,30 +17,30 @@ use crate::context::{self, Context, Contexts, Tls, read_secret};
 use crate::embedded::{Client, QueryClient};
 use crate::failure::Failure;
 
-/// Looks up an environment variable.
+/// A function that looks up an environment variable.
 pub type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// A cluster to talk to.
+/// The resolved settings for connecting to a cluster.
 #[derive(Debug, Clone)]
 pub struct Place {
-    /// Its coordinator, and what proves us to it.
+    /// The coordinator's address and the credentials for it.
     pub target: Target,
-    /// Namespace of jobs that name none.
+    /// Default namespace for jobs.
     pub namespace: String,
-    /// What the coordinator allows, where its context says so.
+    /// The locations that the coordinator allows, if its context lists them.
     pub allow: Vec<String>,
 }
 
-/// The process's environment; empty values count as absent.
+/// Reads an environment variable of this process. An empty value counts as unset.
 pub fn environment(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// The cluster that arguments, environment and context file name.
+/// Resolves the cluster to connect to from flags, environment variables and the context file.
 pub fn place(args: &ConnectArgs) -> Result<Place, Failure> {
     let contexts = match context::path(&environment) {
         Ok(file) => context::read(&file)?,
-        // Nothing is known but what was typed.
+        // Without a configuration directory there are no saved contexts.
         Err(_) => Contexts::default(),
     };
     resolve(args, &environment, &contexts)
@@ -58,9 +59,11 @@ fn resolve(args: &ConnectArgs, env: Env, contexts: &Contexts) -> Result<Place, F
     };
     let Some(address) = typed.or_else(|| chosen.map(|c| c.address.clone())) else {
         let message =
-            "no cluster is known: start one with `sheaf coordinator`, or give --addr HOST:PORT, SHEAF_ADDR or a context";
+            "no cluster is configured: start one with `sheaf coordinator`, or specify --addr HOST:PORT, SHEAF_ADDR or a context";
         return Err(Failure::usage(message));
     };
+    // Credentials come from flags, else a context named by `--context`, else the environment, else the matching
+    // context.
     let own = |c: &&Context| c.secret.is_some() || c.tls.is_some();
     let trust = match (from_args(&args.proof)?, flagged.filter(own)) {
         (Some(trust), _) => Some(trust),
@@ -69,7 +72,7 @@ fn resolve(args: &ConnectArgs, env: Env, contexts: &Contexts) -> Result<Place, F
     };
     let Some(trust) = trust else {
         let message = format!(
-            "nothing proves you to the cluster at {address}: give --secret-file or --tls-ca, --tls-cert and --tls-key, or add a context"
+            "no credentials for the cluster at {address}: specify --secret-file, or --tls-ca, --tls-cert and --tls-key, or add a context"
         );
         return Err(Failure::new(Exit::Denied, message));
     };
@@ -79,7 +82,7 @@ fn resolve(args: &ConnectArgs, env: Env, contexts: &Contexts) -> Result<Place, F
     Ok(Place { target, namespace: namespace.unwrap_or_else(|| "default".to_owned()), allow })
 }
 
-/// What flags say of proofs.
+/// Returns the credentials given by flags, if any.
 pub fn from_args(args: &ProofArgs) -> Result<Option<Trust>, Failure> {
     match (&args.secret_file, tls_of(&args.tls)) {
         (Some(file), _) => Ok(Some(Trust::Secret(Secret::given(read_secret(file)?)))),
@@ -87,7 +90,7 @@ pub fn from_args(args: &ProofArgs) -> Result<Option<Trust>, Failure> {
     }
 }
 
-/// The certificates that flags name; clap has seen to it that there are all or none.
+/// Returns the TLS files given by flags. clap ensures that either all three are set or none.
 pub fn tls_of(args: &TlsArgs) -> Option<TlsFiles> {
     match (&args.tls_ca, &args.tls_cert, &args.tls_key) {
         (Some(ca), Some(certificate), Some(key)) => {
@@ -103,18 +106,18 @@ fn from_context(context: &Context) -> Option<Trust> {
     tls.or_else(|| context.secret.clone().map(|secret| Trust::Secret(Secret::given(secret))))
 }
 
-/// The certificates that the environment names.
+/// Returns the TLS files given by environment variables, if any.
 pub fn from_env_tls(env: Env) -> Result<Option<TlsFiles>, Failure> {
     match (env("SHEAF_TLS_CA"), env("SHEAF_TLS_CERT"), env("SHEAF_TLS_KEY")) {
         (Some(ca), Some(certificate), Some(key)) => {
             Ok(Some(TlsFiles { ca: ca.into(), certificate: certificate.into(), key: key.into() }))
         }
         (None, None, None) => Ok(None),
-        _ => Err(Failure::usage("SHEAF_TLS_CA, SHEAF_TLS_CERT and SHEAF_TLS_KEY belong together: set all three")),
+        _ => Err(Failure::usage("SHEAF_TLS_CA, SHEAF_TLS_CERT and SHEAF_TLS_KEY must all be set if one of them is")),
     }
 }
 
-/// What the environment says of proofs.
+/// Returns the credentials given by environment variables, if any.
 pub fn from_env(env: Env) -> Result<Option<Trust>, Failure> {
     if let Some(tls) = from_env_tls(env)? {
         return Ok(Some(Trust::Tls(tls)));
@@ -126,13 +129,13 @@ pub fn from_env(env: Env) -> Result<Option<Trust>, Failure> {
     Ok(file.map(|file| read_secret(Path::new(&file))).transpose()?.map(|secret| Trust::Secret(Secret::given(secret))))
 }
 
-/// Connects to the coordinator of a place; what cannot be reached is said at once.
+/// Connects to the coordinator's job service. Fails without retrying if it is unreachable.
 pub async fn connect(place: &Place) -> Result<Client, Failure> {
     let channel = sheaf_runtime::connect::connect(&place.target).await?;
     Ok(JobServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES))
 }
 
-/// Connects to the coordinator of a place to ask questions in SQL.
+/// Connects to the coordinator's service for ad-hoc queries.
 pub async fn connect_to_ask(place: &Place) -> Result<QueryClient, Failure> {
     let channel = sheaf_runtime::connect::connect(&place.target).await?;
     Ok(QueryServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES))
@@ -184,7 +187,7 @@ mod tests {
         assert_eq!(found(ConnectArgs::default(), &env), expect("h:9", "third", "n"));
         assert_eq!(found(addr("h:2"), &[("SHEAF_ADDR", "h:9")]), expect("h:2", "second", "of-second"));
         assert_eq!(found(named("two"), &env[..2]), expect("h:2", "second", "of-second"));
-        // Another way to a named cluster.
+        // `--addr` overrides a context's address but keeps its credentials, as for an SSH tunnel.
         let args = ConnectArgs { addr: Some("tunnel:1".into()), ..named("two") };
         assert_eq!(found(args, &[]), expect("tunnel:1", "second", "of-second"));
     }

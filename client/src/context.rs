@@ -1,5 +1,6 @@
-//! The context file: clusters by name, with what proves us to them. It holds secrets, so it is written
-//! for its owner alone and refused when others can read it.
+//! Context file (`contexts.json`): named cluster addresses and credentials, similar to a kubeconfig.
+//!
+//! The file contains secrets. It is written with mode 600 and rejected if other users can read it.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
@@ -10,19 +11,19 @@ use sheaf_records::exit::Exit;
 
 use crate::failure::Failure;
 
-/// Context that a coordinator on loopback saves.
+/// Name of the context that a loopback coordinator saves.
 pub const LOCAL: &str = "local";
 
-/// Longest name of a context, in bytes.
+/// Maximum length of a context name in bytes.
 const LONGEST_NAME: usize = 63;
 
-/// All contexts of a user.
+/// The contents of a user's context file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Contexts {
-    /// Version of the format; 1.
+    /// Format version; currently 1.
     pub version: u32,
-    /// The context that commands use.
+    /// Name of the context that commands use by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<String>,
     /// Contexts by name.
@@ -30,22 +31,23 @@ pub struct Contexts {
     pub contexts: BTreeMap<String, Context>,
 }
 
-/// One cluster. Serialising it writes the secret.
+/// The address and credentials of one cluster. `Serialize` includes the secret; `Debug` hides it.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Context {
-    /// Coordinator, `HOST:PORT`.
+    /// Coordinator address as `HOST:PORT`.
     pub address: String,
-    /// Secret of a cluster on loopback.
+    /// Shared secret of a loopback cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
-    /// Certificates.
+    /// TLS certificate files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
-    /// Namespace of jobs that name none.
+    /// Default namespace for jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// What the coordinator allows; workers on its machine that say nothing else allow the same.
+    /// The locations that the coordinator allows. Workers on the same machine use them unless they have their own
+    /// `--allow`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<String>,
 }
@@ -62,19 +64,20 @@ impl std::fmt::Debug for Context {
     }
 }
 
-/// Files with certificates.
+/// Paths of a context's TLS files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tls {
-    /// The cluster's authority.
+    /// Certificate of the cluster's certificate authority.
     pub ca: PathBuf,
-    /// Own certificate.
+    /// Client certificate.
     pub certificate: PathBuf,
-    /// Own key.
+    /// Private key of the client certificate.
     pub key: PathBuf,
 }
 
-/// Folder of the user's configuration: `SHEAF_CONFIG_DIR`, or `sheaf` in the usual place.
+/// Returns the user's configuration directory: `SHEAF_CONFIG_DIR`, else `$XDG_CONFIG_HOME/sheaf`, else
+/// `~/.config/sheaf`.
 pub fn folder(env: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
     let set = |name: &str| env(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     set("SHEAF_CONFIG_DIR")
@@ -82,24 +85,24 @@ pub fn folder(env: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
         .or_else(|| set("HOME").map(|dir| dir.join(".config/sheaf")))
 }
 
-/// The context file's path.
+/// Returns the path of the context file.
 pub fn path(env: &dyn Fn(&str) -> Option<String>) -> Result<PathBuf, Failure> {
-    let folder = folder(env).ok_or_else(|| Failure::usage("no place for contexts is known: set SHEAF_CONFIG_DIR or HOME"))?;
+    let folder = folder(env).ok_or_else(|| Failure::usage("cannot locate the context file: set SHEAF_CONFIG_DIR or HOME"))?;
     Ok(folder.join("contexts.json"))
 }
 
-/// Reads contexts; no file holds none.
+/// Reads the context file, after checking its permissions and owner. A missing file counts as empty.
 pub fn read(file: &Path) -> Result<Contexts, Failure> {
     let name = file.display();
     let metadata = match std::fs::metadata(file) {
         Ok(metadata) => metadata,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Contexts { version: 1, ..Contexts::default() }),
-        Err(e) => return Err(Failure::new(Exit::Denied, format!("read contexts {name}: {e}"))),
+        Err(e) => return Err(Failure::new(Exit::Denied, format!("failed to read the context file {name}: {e}"))),
     };
     let mode = metadata.mode() & 0o777;
     if mode & 0o077 != 0 {
         let message = format!(
-            "the context file {name} can be read by others (mode {mode:03o}), and it holds secrets; run `chmod 600 {name}`"
+            "the context file {name} can be read by others (mode {mode:03o}), but it contains secrets; run `chmod 600 {name}`"
         );
         return Err(Failure::new(Exit::Denied, message));
     }
@@ -109,29 +112,29 @@ pub fn read(file: &Path) -> Result<Contexts, Failure> {
             format!("the context file {name} belongs to user {}, not to you ({own}); set SHEAF_CONFIG_DIR", metadata.uid());
         return Err(Failure::new(Exit::Denied, message));
     }
-    let text = std::fs::read_to_string(file).map_err(|e| Failure::new(Exit::Denied, format!("read contexts {name}: {e}")))?;
+    let text = std::fs::read_to_string(file).map_err(|e| Failure::new(Exit::Denied, format!("failed to read the context file {name}: {e}")))?;
     let contexts: Contexts = serde_json::from_str(&text)
-        .map_err(|e| Failure::usage(format!("the context file {name} is malformed: {e}; mend it or remove it")))?;
+        .map_err(|e| Failure::usage(format!("the context file {name} is malformed: {e}; fix or remove it")))?;
     match contexts.version {
         1 => Ok(contexts),
         other => Err(Failure::usage(format!("the context file {name} has version {other}; this program reads version 1"))),
     }
 }
 
-/// Writes contexts whole or not at all, for their owner alone.
+/// Writes the context file atomically, readable only by its owner.
 pub fn write(file: &Path, contexts: &Contexts) -> Result<(), Failure> {
-    let failed = |e: String| Failure::new(Exit::Failed, format!("write contexts {}: {e}", file.display()));
+    let failed = |e: String| Failure::new(Exit::Failed, format!("failed to write the context file {}: {e}", file.display()));
     let text = serde_json::to_string_pretty(contexts).map_err(|e| failed(e.to_string()))?;
     let folder = file.parent().unwrap_or_else(|| Path::new("."));
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|e| failed(e.to_string()))?;
     write_private(file, text.as_bytes()).map_err(|e| failed(e.to_string()))
 }
 
-/// Writes a file that only its owner can read, whole or not at all.
+/// Atomically writes a file that only its owner can read.
 pub fn write_private(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
     use std::io::Write as _;
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
-    // Temporary files are made with mode 600.
+    // `tempfile` creates files with mode 600.
     let mut temporary = tempfile::NamedTempFile::new_in(folder)?;
     temporary.write_all(bytes)?;
     temporary.as_file().sync_all()?;
@@ -141,41 +144,41 @@ pub fn write_private(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
 /// Reads a secret from a file that only its owner can read.
 pub fn read_secret(file: &Path) -> Result<String, Failure> {
     let name = file.display();
-    let metadata = std::fs::metadata(file).map_err(|e| Failure::usage(format!("read the secret {name}: {e}")))?;
+    let metadata = std::fs::metadata(file).map_err(|e| Failure::usage(format!("failed to read the secret file {name}: {e}")))?;
     let mode = metadata.mode() & 0o777;
     if mode & 0o077 != 0 {
-        let message = format!("the secret {name} can be read by others (mode {mode:03o}); run `chmod 600 {name}`");
+        let message = format!("the secret file {name} can be read by others (mode {mode:03o}); run `chmod 600 {name}`");
         return Err(Failure::new(Exit::Denied, message));
     }
-    let text = std::fs::read_to_string(file).map_err(|e| Failure::usage(format!("read the secret {name}: {e}")))?;
+    let text = std::fs::read_to_string(file).map_err(|e| Failure::usage(format!("failed to read the secret file {name}: {e}")))?;
     match text.trim() {
-        "" => Err(Failure::usage(format!("the secret {name} is empty"))),
+        "" => Err(Failure::usage(format!("the secret file {name} is empty"))),
         secret => Ok(secret.to_owned()),
     }
 }
 
 impl Contexts {
-    /// A context by name.
+    /// Returns the context with the given name.
     pub fn named(&self, name: &str) -> Result<&Context, Failure> {
         self.contexts.get(name).ok_or_else(|| {
             let known: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
-            let hint = if known.is_empty() { "there are none".to_owned() } else { format!("there are {}", known.join(", ")) };
+            let hint = if known.is_empty() { "no contexts are saved".to_owned() } else { format!("available contexts: {}", known.join(", ")) };
             Failure::new(Exit::NotFound, format!("context `{name}` not found; {hint}"))
         })
     }
 
-    /// The context of an address; the current one before others.
+    /// Returns a context with the given address, preferring the current one.
     pub fn at(&self, address: &str) -> Option<&Context> {
         let current = self.current.as_ref().and_then(|name| self.contexts.get(name));
         let wanted = numeric(address);
         current.into_iter().chain(self.contexts.values()).find(|context| numeric(&context.address) == wanted)
     }
 
-    /// Adds or replaces a context; the first becomes the current one.
+    /// Adds or replaces a context. It becomes the current context if there is none.
     pub fn put(&mut self, name: &str, context: Context) -> Result<(), Failure> {
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         if name.is_empty() || name.len() > LONGEST_NAME || !name.chars().all(plain) {
-            let message = format!("`{name}` is no name of a context: at most {LONGEST_NAME} of a-z, 0-9, `-`, `_` and `.`");
+            let message = format!("invalid context name `{name}`: use at most {LONGEST_NAME} letters, digits, `-`, `_` and `.`");
             return Err(Failure::usage(message));
         }
         self.contexts.insert(name.to_owned(), context);
@@ -183,7 +186,7 @@ impl Contexts {
         Ok(())
     }
 
-    /// Removes a context; if it was the current one, none is.
+    /// Removes a context. If it was the current one, there is no current context afterwards.
     pub fn remove(&mut self, name: &str) -> Result<(), Failure> {
         self.named(name)?;
         self.contexts.remove(name);
@@ -192,7 +195,7 @@ impl Contexts {
     }
 }
 
-/// `localhost` is what coordinators call 127.0.0.1.
+/// Replaces `localhost` with 127.0.0.1, which is the form that coordinators save.
 fn numeric(address: &str) -> String {
     match address.strip_prefix("localhost:") {
         Some(port) => format!("127.0.0.1:{port}"),

@@ -1,6 +1,9 @@
-//! The embedded cluster behind `sheaf run`: a coordinator in this process, worker *processes* on
-//! loopback, a secret and a state folder of the run's own. The same code paths as a real cluster.
-//! A worker that dies is started again; workers that keep dying while nothing gets done end the run.
+//! Embedded cluster (local mode), used by `sheaf run` and similar commands.
+//!
+//! The coordinator runs in this process and the workers are child processes on loopback. Each run has its own secret
+//! and temporary state directory, and uses the same code paths as a standalone cluster.
+//!
+//! A worker that exits is restarted. If workers keep crashing without any progress (a crash loop), the run fails.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -27,45 +30,45 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::warn;
 
-/// Environment variable that carries the allowed stores to worker processes.
+/// Environment variable that passes the allowed storage locations to worker processes.
 pub const STORES_VARIABLE: &str = "SHEAF_EMBEDDED_STORES";
 
-/// A client of the coordinator.
+/// gRPC client of the coordinator's job service.
 pub type Client = JobServiceClient<Channel>;
 
-/// A client of the coordinator that asks questions in SQL.
+/// gRPC client of the coordinator's service for ad-hoc queries.
 pub type QueryClient = QueryServiceClient<Channel>;
 
-/// How the cluster is made.
+/// Configuration of an embedded cluster.
 #[derive(Debug, Clone)]
 pub struct EmbeddedOptions {
-    /// Worker processes.
+    /// Number of worker processes.
     pub workers: u32,
-    /// Threads of each.
+    /// Threads per worker; by default the cores are divided among the workers.
     pub threads: Option<u32>,
-    /// Memory for shards of each, bytes.
+    /// Memory limit per worker, in bytes.
     pub memory_bytes: u64,
-    /// Location of the store, absolute.
+    /// Absolute location of the store.
     pub store: String,
-    /// What may be read and written.
+    /// Locations that jobs may read and write.
     pub stores: StoreOptions,
-    /// Jobs that run at the same time.
+    /// Maximum number of concurrent jobs.
     pub running_jobs: usize,
-    /// Whether late workers get help and slow ones less to do.
+    /// Enables speculative execution and load balancing for slow workers.
     pub speculation: bool,
-    /// Workers compute every partial twice.
+    /// Makes workers compute every partial result twice, to check determinism.
     pub paranoid: bool,
-    /// Kernel levels of the workers in turn.
+    /// SIMD instruction sets, assigned to the workers in turn.
     pub kernel_levels: Vec<String>,
-    /// File that gets the ids of the worker processes.
+    /// File to write the workers' process IDs to.
     pub pid_file: Option<PathBuf>,
 }
 
-/// Deaths within this time are counted together.
+/// Time window for crash loop detection.
 const DEATH_WINDOW: Duration = Duration::from_secs(20);
 
-/// So many deaths in that time, and more with more workers, end the run if nothing gets done between them. A
-/// shard that ends its workers is known before.
+/// The run fails after this many crashes within the window without progress, or twice the number of workers if that is
+/// more. A poison shard that crashes its workers is detected before this limit is reached.
 const DEATHS: usize = 8;
 
 /// A running embedded cluster.
@@ -81,8 +84,8 @@ pub struct Embedded {
 impl Embedded {
     /// Starts the coordinator and the worker processes; does not wait for them to join.
     pub async fn start(options: EmbeddedOptions) -> anyhow::Result<Self> {
-        let secret = Secret::generate().context("draw the run's secret")?;
-        let state = Scratch::new(None, "sheaf-run-").context("create the run's state folder")?;
+        let secret = Secret::generate().context("generate the cluster secret")?;
+        let state = Scratch::new(None, "sheaf-run-").context("create the temporary state directory")?;
         let coordinator = CoordinatorOptions {
             listen: ([127, 0, 0, 1], 0).into(),
             state: state.path().join("log"),
@@ -124,24 +127,24 @@ impl Embedded {
         Ok(Self { coordinator, secret, slots, stop, given_up, _state: state })
     }
 
-    /// Where its coordinator is.
+    /// Returns the coordinator's address.
     pub fn address(&self) -> SocketAddr {
         self.coordinator.address
     }
 
-    /// What proves others to it.
+    /// Returns the shared secret that authenticates clients and workers.
     pub fn secret(&self) -> &Secret {
         &self.secret
     }
 
-    /// A client of the coordinator, over the wire like any other.
+    /// Connects a job client to the coordinator over gRPC, as for a standalone cluster.
     pub async fn client(&self) -> anyhow::Result<Client> {
         Ok(JobServiceClient::new(self.channel().await?)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
 
-    /// A client of the coordinator that asks questions in SQL.
+    /// Connects a client for ad-hoc queries to the coordinator.
     pub async fn query_client(&self) -> anyhow::Result<QueryClient> {
         Ok(QueryServiceClient::new(self.channel().await?)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
@@ -154,8 +157,8 @@ impl Embedded {
         Ok(connect(&target).await?)
     }
 
-    /// Resolves, with the reason, when nothing will ever go on: workers die faster than they get anything
-    /// done, or the coordinator has stopped by itself.
+    /// Waits until the cluster has failed permanently, and returns the reason: either the workers are in a crash loop
+    /// or the coordinator has stopped.
     pub async fn given_up(&mut self) -> String {
         let given_up = async {
             match self.given_up.wait_for(Option::is_some).await.ok().and_then(|why| why.clone()) {
@@ -165,27 +168,27 @@ impl Embedded {
         };
         tokio::select! {
             why = given_up => why,
-            reason = self.coordinator.failed() => format!("the coordinator cannot go on: {reason}"),
+            reason = self.coordinator.failed() => format!("the coordinator failed: {reason}"),
         }
     }
 
-    /// Ends the workers and the coordinator; no process is left.
+    /// Stops the workers and the coordinator, and waits until all worker processes have exited.
     pub async fn stop(mut self) -> anyhow::Result<()> {
         self.stop.send_replace(Asked::ToStop);
         let mut ended = Ok(());
         while let Some(slot) = self.slots.join_next().await {
-            ended = ended.and(slot.context("end a worker").flatten());
+            ended = ended.and(slot.context("stop a worker").flatten());
         }
         self.coordinator.stop().await?;
         ended
     }
 }
 
-/// Starts worker processes, and remembers how they ended.
+/// Spawns worker processes and tracks their crashes.
 struct Starter {
     coordinator: SocketAddr,
     secret: Secret,
-    /// The run's own folder: whatever a killed worker leaves goes with it.
+    /// The run's temporary directory. Spill files of killed workers are deleted with it.
     spill: PathBuf,
     options: EmbeddedOptions,
     pids: Mutex<Vec<Option<u32>>>,
@@ -194,7 +197,7 @@ struct Starter {
     give_up: watch::Sender<Option<String>>,
 }
 
-/// Endings of workers since anything last got done.
+/// Recent worker exits since the cluster last made progress.
 #[derive(Default)]
 struct Deaths {
     progress: u64,
@@ -202,7 +205,7 @@ struct Deaths {
 }
 
 impl Deaths {
-    /// Takes in a death. Gives how all of them ended when there are too many of them.
+    /// Records a worker exit. Returns the list of exit statuses once there are `limit` of them.
     fn note(&mut self, ending: String, progress: u64, limit: usize) -> Option<String> {
         if std::mem::replace(&mut self.progress, progress) != progress {
             self.recent.clear();
@@ -215,14 +218,14 @@ impl Deaths {
 }
 
 impl Starter {
-    /// Takes in that a worker has ended; says so when it is one too many.
+    /// Records that a worker exited. Returns true, and fails the run, if that makes it a crash loop.
     fn ended(&self, slot: u32, pid: Option<u32>, ending: String) -> bool {
-        warn!(slot, pid, ending, "a worker process ended; it is started again");
+        warn!(slot, pid, ending, "worker process exited; restarting it");
         let limit = DEATHS.max(2 * self.options.workers as usize);
         let mut deaths = self.deaths.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(endings) = deaths.note(ending, (self.progress)(), limit) else { return false };
         let why = format!(
-            "worker processes keep ending ({endings}): {limit} within {} s, and nothing got done between them; run with SHEAF_LOG=info to see why",
+            "worker processes keep crashing ({endings}): {limit} exits within {} s without progress; run with SHEAF_LOG=info to see why",
             DEATH_WINDOW.as_secs()
         );
         self.give_up.send_replace(Some(why));
@@ -231,7 +234,7 @@ impl Starter {
 
     fn spawn(&self, slot: u32) -> anyhow::Result<Child> {
         let options = &self.options;
-        let program = std::env::current_exe().context("find this program")?;
+        let program = std::env::current_exe().context("locate the current executable")?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from) as u32;
         let threads = options.threads.unwrap_or_else(|| cores.div_ceil(options.workers.max(1)).max(1));
         let mut command = Command::new(program);
@@ -248,7 +251,8 @@ impl Starter {
         command.env(SECRET_VARIABLE, self.secret.expose());
         command.env(telemetry::FORMAT_VARIABLE, telemetry::format().name());
         command.env(STORES_VARIABLE, serde_json::to_string(&options.stores)?);
-        // Ctrl-C in a terminal reaches this process alone: it ends the workers when the job has ended.
+        // Use a separate process group, so that Ctrl-C reaches only this process. It cancels the job first, then stops
+        // the workers.
         command.process_group(0);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::inherit()).kill_on_drop(true);
         let child = command.spawn().context("start a worker process")?;
@@ -258,7 +262,7 @@ impl Starter {
 
     fn write_pids(&self) -> anyhow::Result<()> {
         let Some(file) = &self.options.pid_file else { return Ok(()) };
-        // Held while writing, so that an older list never replaces a newer one.
+        // Hold the lock while writing, so that an older list never replaces a newer one.
         let pids = self.pids.lock().unwrap_or_else(PoisonError::into_inner);
         let lines: Vec<String> = pids.iter().flatten().map(u32::to_string).collect();
         let temporary = file.with_extension("tmp");
@@ -268,7 +272,7 @@ impl Starter {
     }
 }
 
-/// Keeps a worker process in a slot until the cluster stops: one that ended is followed by another.
+/// Supervises one worker process until the cluster stops, restarting it with backoff whenever it exits.
 async fn keep(starter: Arc<Starter>, slot: u32, mut child: Child, mut stop: Shutdown) -> anyhow::Result<()> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
     loop {
@@ -276,9 +280,9 @@ async fn keep(starter: Arc<Starter>, slot: u32, mut child: Child, mut stop: Shut
         let ending = tokio::select! {
             ending = child.wait() => ending,
             _ = stop.asked(Asked::ToStop) => {
-                // One that has ended already is what we want.
+                // Killing fails only if the process has already exited, which is fine.
                 let _ = child.start_kill();
-                child.wait().await.context("wait for a worker to end")?;
+                child.wait().await.context("wait for a worker to exit")?;
                 return Ok(());
             }
         };

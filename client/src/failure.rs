@@ -1,4 +1,4 @@
-//! How a command fails: a text for people and a code for scripts.
+//! Command errors: a message for the user and an exit code for scripts.
 
 use sheaf_coordinator::consensus::ConsensusError;
 use sheaf_dataflow::error::DataError;
@@ -12,22 +12,22 @@ use sheaf_runtime::tls::TlsError;
 use sheaf_worker::WorkerError;
 use tonic::Status;
 
-/// A failed command.
+/// The error of a failed command.
 #[derive(Debug)]
 pub struct Failure {
-    /// What the program exits with.
+    /// Exit code of the program.
     pub exit: Exit,
-    /// What is shown after `error:`; empty if it has been shown already.
+    /// The message printed after `error:`; empty if the error has already been printed.
     pub message: String,
 }
 
 impl Failure {
-    /// A failure with a code.
+    /// Creates an error with the given exit code.
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self { exit, message: message.into() }
     }
 
-    /// Wrong usage.
+    /// Creates an error for invalid arguments or an invalid job (exit code 2).
     pub fn usage(message: impl Into<String>) -> Self {
         Self::new(Exit::Usage, message)
     }
@@ -43,7 +43,8 @@ impl From<anyhow::Error> for Failure {
     }
 }
 
-/// Errors of connections, certificates and addresses say by themselves what to exit with.
+/// Returns the exit code for the first error in the chain that implies one, such as a connection, certificate or
+/// address error.
 fn exit_of_cause(error: &anyhow::Error) -> Exit {
     let of = |cause: &(dyn std::error::Error + 'static)| {
         let connect = cause.downcast_ref::<ConnectError>().map(ConnectError::exit);
@@ -74,7 +75,8 @@ impl From<JoinError> for Failure {
     }
 }
 
-/// A log that its disk stopped can be started again when there is room; other trouble stays.
+/// Returns the exit code for a Raft log error. Storage errors get their own code, because a restart can succeed once
+/// disk space is free.
 fn exit_of_log(error: &ConsensusError) -> Exit {
     match error {
         ConsensusError::Stopped { .. } | ConsensusError::Storage { .. } => Exit::LogStopped,
@@ -116,14 +118,14 @@ impl From<tonic::Status> for Failure {
             _ => Exit::Failed,
         };
         let message = match exit {
-            Exit::Unreachable => format!("the coordinator went away: {}", status.message()),
+            Exit::Unreachable => format!("lost the connection to the coordinator: {}", status.message()),
             _ => status.message().to_owned(),
         };
         Self::new(exit, message)
     }
 }
 
-/// The exit code of a kind of trouble.
+/// Returns the exit code for a kind of job failure.
 pub fn exit_of(kind: Kind) -> Exit {
     match kind {
         Kind::Job => Exit::Usage,
@@ -132,10 +134,10 @@ pub fn exit_of(kind: Kind) -> Exit {
     }
 }
 
-/// Whether the same call may work on another connection.
+/// Returns whether the call may succeed on a new connection.
 pub fn is_transient(status: &Status) -> bool {
     use tonic::Code;
-    // What the transport itself says has a source; what a service says has none.
+    // Transport errors have a source error, but statuses that a service returns do not.
     let broken = std::error::Error::source(status).is_some();
     status.code() == Code::Unavailable || (broken && matches!(status.code(), Code::Unknown | Code::Cancelled | Code::Internal))
 }

@@ -1,11 +1,11 @@
-//! Open files: a coordinator of many workers needs more than the 1,024 that a process may have until it asks for more.
+//! Open file limit (`RLIMIT_NOFILE`). A coordinator with many workers needs more than the usual soft limit of 1,024.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Most that are asked for where the system sets no limit.
+/// Upper bound for the requested limit, also used if the hard limit is unlimited.
 const MOST: u64 = 1 << 20;
 
-/// Takes as many as the system allows. Where it refuses, the limit is what it was.
+/// Raises the soft limit to the hard limit. If that fails, the limit stays unchanged.
 pub fn raise_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let wanted = maximum.unwrap_or(MOST).min(MOST);

@@ -1,5 +1,7 @@
-//! The `sheaf` program and what it is made of: the job-file reader, the embedded cluster, commands
-//! and what people see. No server logic.
+//! Command-line client: the `sheaf` program.
+//!
+//! Contains argument parsing (clap), the commands, the embedded cluster, and terminal and HTML output. Server logic
+//! lives in the coordinator, worker and serving crates.
 
 mod allocator;
 pub mod cli;
@@ -19,7 +21,7 @@ pub mod watch;
 
 use std::process::ExitCode;
 
-/// The whole program, from arguments to exit code.
+/// Runs the program: parses the arguments, executes the command and returns the exit code.
 pub fn main() -> ExitCode {
     allocator::settle();
     files::raise_limit();

@@ -1,4 +1,4 @@
-//! The default memory of workers: a share of the machine's memory, or of the cgroup limit if that is lower.
+//! Default worker memory limit: a fraction of the machine's memory, or of the cgroup limit if that is lower.
 
 use std::path::{Path, PathBuf};
 
@@ -29,7 +29,7 @@ fn cgroup_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
         let Some(own) = mount.own_folder(&groups) else { continue };
         let files: &[&str] = if mount.is_v2 { &["memory.max", "memory.high"] } else { &["memory.limit_in_bytes"] };
         for folder in own.ancestors().take_while(|folder| folder.starts_with(mount.point)) {
-            // Without a limit, version 2 says "max", and version 1 gives a huge number.
+            // Without a limit, cgroup v2 reports "max", and v1 reports a huge number.
             limits.extend(files.iter().filter_map(|file| read(&folder.join(file))?.trim().parse::<u64>().ok()));
         }
         // Version 1 also reports the limits of ancestors that a container cannot see.
@@ -43,7 +43,7 @@ fn cgroup_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
 struct CgroupMount<'a> {
     /// The cgroup that is mounted. In a container it may be the container's own.
     root: &'a str,
-    /// The folder at which it is mounted.
+    /// The mount point.
     point: &'a str,
     is_v2: bool,
 }
@@ -61,7 +61,7 @@ impl<'a> CgroupMount<'a> {
         }
     }
 
-    /// Returns the folder of this process's cgroup, given the text of `/proc/self/cgroup`.
+    /// Returns the directory of this process's cgroup, given the contents of `/proc/self/cgroup`.
     fn own_folder(&self, groups: &str) -> Option<PathBuf> {
         let group = groups.lines().find_map(|line| {
             let (controllers, group) = line.split_once(':')?.1.split_once(':')?;

@@ -1,4 +1,7 @@
-//! A job file for tables that nobody has described yet: roles and steps guessed from names, types and values, and marked as guesses.
+//! Job file generation for `sheaf init`.
+//!
+//! Heuristics infer column roles, feature steps and the algorithm from column names, types and value counts. Each guess
+//! is marked with a comment in the generated YAML.
 
 use std::fmt::Write as _;
 
@@ -7,35 +10,35 @@ use sheaf_job::CsvOptions;
 
 use crate::render::escape::is_unprintable;
 
-/// A table as far as a proposal needs it.
+/// The table statistics that the heuristics use.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
-    /// Name in SQL.
+    /// Table name in SQL.
     pub name: String,
-    /// Path as it will stand in the job file.
+    /// Path to write to the job file.
     pub path: String,
-    /// How it is written, where it is delimited text.
+    /// CSV options, if the table is delimited text.
     pub csv: CsvOptions,
-    /// Its rows.
+    /// Number of rows.
     pub rows: u64,
-    /// Its columns, without those that no query can read.
+    /// Columns, excluding those with unsupported types.
     pub columns: Vec<ColumnFacts>,
 }
 
-/// A column of it.
+/// The column statistics that the heuristics use.
 #[derive(Debug, Clone, Default)]
 pub struct ColumnFacts {
-    /// Its name.
+    /// Column name.
     pub name: String,
-    /// Name of its type.
+    /// Name of the column's type.
     pub kind: String,
-    /// Rows that have a value.
+    /// Number of non-null values.
     pub filled: u64,
-    /// Different values, about; absent where they were not counted.
+    /// Approximate number of distinct values, or `None` if it was not computed.
     pub distinct: Option<u64>,
-    /// Whether all its times lie in the years that steps can take apart.
+    /// False for a timestamp column with values outside the years that feature steps support (1678 to 2261).
     pub in_range: bool,
-    /// Rows whose text equals the column's name.
+    /// Number of rows whose value equals the column's name.
     pub name_matches: u64,
 }
 
@@ -52,7 +55,7 @@ impl ColumnFacts {
         self.kind == "date" || self.kind.starts_with("timestamp")
     }
 
-    /// Whether its name says that it identifies something.
+    /// Returns true if the column's name suggests an identifier.
     fn is_named_id(&self) -> bool {
         let name = self.name.to_lowercase();
         let ends = ["_id", " id", "_key", "_no", "_uuid"].iter().any(|end| name.ends_with(end));
@@ -75,36 +78,36 @@ impl ColumnFacts {
         }
     }
 
-    /// Different values as a share of rows.
+    /// Returns the number of distinct values divided by the number of rows.
     fn variety(&self, rows: u64) -> f64 {
         self.distinct.map_or(0.0, |distinct| distinct as f64 / rows.max(1) as f64)
     }
 }
 
-/// What is learnt.
+/// The target column of the generated job.
 #[derive(Debug, Clone, Default)]
 pub struct Target {
-    /// The column.
+    /// Column name.
     pub name: String,
-    /// Whether nobody said so.
+    /// True if the column was guessed and not chosen by the user.
     pub is_guess: bool,
-    /// Its values, if there are few.
+    /// The distinct values; empty if there are more than [`MAX_TARGET_CLASSES`].
     pub classes: Vec<String>,
 }
 
-/// Most different values of a target that is taken for classes.
+/// A target with more distinct values than this is not treated as a classification target.
 pub const MOST_CLASSES: usize = 20;
-/// Whole numbers of more values are taken for quantities.
+/// An integer target with more distinct values than this is treated as a regression target.
 const MOST_CODES: usize = 10;
-/// Share of different values from which text is taken for notes or names.
+/// A string column whose distinct ratio exceeds this is treated as free text or names.
 const NOTES: f64 = 0.5;
 /// A column name of at least this many words may be a sentence from the data.
 const SENTENCE_WORDS: usize = 3;
-/// Early stopping is proposed from this many rows, or groups, on. Smaller validation sets are too noisy.
+/// Minimum number of rows, and of groups, for proposing early stopping. Smaller validation sets are too noisy.
 const EARLY_STOPPING_ROWS: u64 = 1_000;
 const EARLY_STOPPING_GROUPS: u64 = 100;
 
-/// Names that targets have, the surest first.
+/// Common names of target columns, most reliable first.
 const TARGETS: [&str; 22] = [
     "target",
     "label",
@@ -137,7 +140,7 @@ pub fn name_among_values(facts: &Facts) -> Option<&ColumnFacts> {
 
 /// Returns whether every field of the first line looks like a value of its column.
 pub fn first_line_is_data(facts: &Facts) -> bool {
-    // If all names recur and none does so often, files were concatenated with their headers.
+    // If every name recurs, but rarely, the file is a concatenation of files with headers.
     let rare = |column: &ColumnFacts| column.name_matches > 0 && column.name_matches * 100 < facts.rows;
     !facts.columns.iter().all(rare) && facts.columns.iter().all(|column| column.is_named_like_a_value(facts.rows))
 }
@@ -154,7 +157,8 @@ fn text_features<'f>(facts: &'f Facts, target: &str) -> Vec<&'f ColumnFacts> {
     others.into_iter().filter(|column| !column.is_named_id()).collect()
 }
 
-/// The column that is probably learnt: by its name, else the last one that is neither a time nor other in every row.
+/// Guesses the target column: one with a common target name, else the last column that is not a date, an identifier or
+/// a high-cardinality string.
 pub fn likely_target(facts: &Facts) -> Option<&str> {
     const PARTS_OF_DATES: [&str; 7] = ["year", "month", "day", "week", "hour", "date", "time"];
     let named = |name: &str| facts.columns.iter().find(|column| column.name.to_lowercase() == name);
@@ -166,7 +170,7 @@ pub fn likely_target(facts: &Facts) -> Option<&str> {
     TARGETS.iter().find_map(|name| named(name)).or_else(last).map(|column| column.name.as_str())
 }
 
-/// Columns that may identify a row; which of them does has to be counted.
+/// Returns candidate key columns. The caller must verify uniqueness, because the distinct counts are approximate.
 pub fn likely_keys<'f>(facts: &'f Facts, target: &str) -> Vec<&'f str> {
     let texts = text_features(facts, target);
     let fits = |(at, column): &(usize, &ColumnFacts)| {
@@ -177,16 +181,16 @@ pub fn likely_keys<'f>(facts: &'f Facts, target: &str) -> Vec<&'f str> {
     facts.columns.iter().enumerate().filter(fits).map(|(_, column)| column.name.as_str()).collect()
 }
 
-/// A table whose columns are taken into the rows of the first one.
+/// A secondary table to join to the training table.
 #[derive(Debug, Clone)]
 pub struct Joined {
-    /// The table.
+    /// Statistics of the table.
     pub facts: Facts,
-    /// Column of both tables that has each value once in this one; absent: there is none.
+    /// The join key: a column of both tables that is unique in this one. `None` if there is no such column.
     pub by: Option<String>,
 }
 
-/// The path of a table, with what was said of its text.
+/// Returns the YAML value of a table: its path, with any non-default CSV options.
 fn source(facts: &Facts) -> String {
     let (path, said, usual) = (scalar(&facts.path), json!(facts.csv), json!(CsvOptions::default()));
     let own = said.as_object().into_iter().flatten().filter(|(key, value)| usual.get(key) != Some(value));
@@ -194,10 +198,10 @@ fn source(facts: &Facts) -> String {
     if own.is_empty() { path } else { format!("{{path: {path}, csv: {{{}}}}}", own.join(", ")) }
 }
 
-/// The job file.
+/// Renders the job file as YAML.
 pub fn job(facts: &Facts, joined: &[Joined], target: &Target, key: Option<&str>) -> String {
     let mut out =
-        String::from("# Proposed by `sheaf init`. What is marked as a guess comes from names and values alone.\nversion: 1\n");
+        String::from("# Generated by `sheaf init`. Review the lines marked as guesses, which are based only on column names and values.\nversion: 1\n");
     let _ = writeln!(out, "name: {}\ntables:", facts.name.replace('_', "-"));
     let table = |out: &mut String, facts: &Facts, more: &str| {
         let columns = facts.columns.len();
@@ -205,7 +209,7 @@ pub fn job(facts: &Facts, joined: &[Joined], target: &Target, key: Option<&str>)
     };
     table(&mut out, facts, "");
     for other in joined {
-        let more = if other.by.is_some() { "" } else { "; no column says which of its rows belongs to which" };
+        let more = if other.by.is_some() { "" } else { "; not joined, because no join key was found" };
         table(&mut out, &other.facts, more);
     }
     out.push_str(&prepare(facts, joined, target));
@@ -246,7 +250,7 @@ fn text_sections(facts: &Facts, target: &Target, texts: &[&ColumnFacts]) -> Stri
         "multiclass" => "algorithm: logistic_regression, task: multiclass",
         _ => "algorithm: linear_regression",
     };
-    // The penalty is per row, so this is about scikit-learn's default.
+    // The penalty is per row, so `1 / rows` approximates scikit-learn's default.
     let l2 = 1.0 / facts.rows.max(1) as f64;
     format!(
         "features:\n  - tf_idf: [{}]  # a guess: free text\nsplit: {{by: random, test: 0.2}}\ntrain: {{{algorithm}, l2: {l2:.0e}}}\n",
@@ -260,7 +264,8 @@ fn likely_group<'f>(rows: u64, columns: &[&'f ColumnFacts], target: &Target, key
     free.find(|column| column.is_named_id() && column.variety(rows) < NOTES && column.distinct.is_some_and(|count| count > 10))
 }
 
-/// SQL where tables are joined or rows have no target.
+/// Returns the `prepare` section, which joins the tables and drops rows with a null target. It is empty if neither is
+/// needed.
 fn prepare(facts: &Facts, joined: &[Joined], target: &Target) -> String {
     let used: Vec<(&Facts, &String)> = joined.iter().filter_map(|other| Some((&other.facts, other.by.as_ref()?))).collect();
     let lacks = facts.columns.iter().any(|column| column.name == target.name && column.filled < facts.rows);
@@ -288,6 +293,7 @@ fn prepare(facts: &Facts, joined: &[Joined], target: &Target) -> String {
     }
 }
 
+/// Returns the `columns` section, which assigns column roles.
 fn roles(rows: u64, columns: &[&ColumnFacts], target: &Target, key: Option<&str>) -> String {
     let mut out = String::from("columns:\n");
     let mut role = |name: &str, value: String, why: &str| {
@@ -302,22 +308,23 @@ fn roles(rows: u64, columns: &[&ColumnFacts], target: &Target, key: Option<&str>
         role("key", scalar(key), "a guess: all values are unique");
     }
     if let Some(group) = likely_group(rows, columns, target, key) {
-        role("group", scalar(&group.name), "a guess: its rows stay on one side of the split");
+        role("group", scalar(&group.name), "a guess: rows with the same value stay in the same split");
     }
     let is_left_out = |column: &&&ColumnFacts| column.is_mostly_unique(rows);
     let ignored: Vec<String> = columns.iter().filter(free).filter(is_left_out).map(|column| scalar(&column.name)).collect();
     if !ignored.is_empty() {
         role("ignore", format!("[{}]", ignored.join(", ")), "a guess: identifiers or free text, as most values are unique");
     }
-    // Only its owner knows whether the future is predicted, and the role asks for another split: so it stands as a comment.
+    // The time role is commented out: it requires a different split, and only the user knows whether the task is a
+    // forecast.
     if let Some(time) = columns.iter().filter(free).find(|column| column.is_time() && column.in_range && column.filled == rows) {
-        let why = "a guess: to test on the latest rows, take this line in and write `by: time` in `split`";
+        let why = "a guess: to test on the latest rows, uncomment this line and set `by: time` in `split`";
         let _ = writeln!(out, "  # time: {}  # {why}", scalar(&time.name));
     }
     out
 }
 
-/// Parts of dates and times, which no learner takes as they are.
+/// Returns a `features` section that extracts date parts, because no learner accepts dates or timestamps directly.
 fn times<'f>(columns: impl Iterator<Item = &'f ColumnFacts>, target: &Target) -> String {
     let mut out = String::new();
     for column in columns.filter(|column| column.is_time() && column.in_range && column.name != target.name) {
@@ -342,7 +349,7 @@ fn objective(facts: &Facts, target: &Target) -> &'static str {
     }
 }
 
-/// Which of two classes is the one to find, where its name does not say so to the program.
+/// Guesses the positive class of a binary target. Returns `None` for 0/1 and false/true, which need no setting.
 fn positive(classes: &[String]) -> Option<&str> {
     const USUAL: [&str; 12] = ["no", "n", "false", "negative", "normal", "ok", "good", "0", "benign", "b", "healthy", "ham"];
     let [first, second] = classes else { return None };
@@ -352,7 +359,8 @@ fn positive(classes: &[String]) -> Option<&str> {
     Some(if USUAL.contains(&second.to_lowercase().as_str()) { first } else { second })
 }
 
-/// Returns a YAML scalar, in quotes where it would mean something else. `$` is doubled so that it starts no parameter.
+/// Returns a YAML scalar, quoted if YAML would otherwise interpret it. `$` is doubled so that it does not start a
+/// parameter reference.
 fn scalar(text: &str) -> String {
     const MEANT: [&str; 11] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n", "nan", "inf"];
     let is_plain = |c: char| c.is_alphanumeric() || "_-./".contains(c);
@@ -450,7 +458,7 @@ mod tests {
         let target = Target { name: "price".into(), ..Target::default() };
         let text = job(&facts, &[other("a", Some("yes")), other("b", None)], &target, None);
         let sql = "  SELECT \"big_sales\".*, \"a\".\"x y\"\n  FROM \"big_sales\"\n  LEFT JOIN \"a\" ON \"big_sales\".\"yes\" = \"a\".\"yes\"\n  WHERE \"big_sales\".\"price\" IS NOT NULL\n";
-        assert!(text.contains(sql) && text.contains("b: b  # 9 rows, 2 columns; no column says"), "{text}");
+        assert!(text.contains(sql) && text.contains("b: b  # 9 rows, 2 columns; not joined"), "{text}");
     }
 
     #[test]

@@ -1,5 +1,6 @@
-//! Rows on their way out of the program: as text cells for people, as JSON lines, CSV or Parquet for programs. Values
-//! are written in full; only the table for people is cut.
+//! Row output: converts Arrow record batches to terminal table cells, JSON lines, CSV, Parquet or Arrow IPC.
+//!
+//! Values are written in full. Only the terminal table truncates them.
 
 mod formulas;
 mod sink;
@@ -17,28 +18,29 @@ pub use formulas::escape_formulas;
 pub use sink::{Closed, Sink, write_failure};
 pub use writer::Writer;
 
-/// A column of a table for people.
+/// The header of a column in a terminal table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ColumnHead {
-    /// Its name.
+    /// Column name.
     pub name: String,
-    /// Whether its values are numbers.
+    /// True if the values are numeric.
     pub numeric: bool,
-    /// Whether a value cut short would say something else: numbers, dates, times, truth values.
+    /// True if values must not be truncated, because that would change their meaning: numbers, dates, times and
+    /// Booleans.
     pub whole: bool,
 }
 
-/// Rows as text, for people.
+/// Rows formatted as strings for a terminal table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cells {
     /// Columns in order.
     pub columns: Vec<ColumnHead>,
-    /// Values in order; none is null.
+    /// Formatted values by row; `None` is null.
     pub rows: Vec<Vec<Option<String>>>,
 }
 
 impl Cells {
-    /// No rows yet.
+    /// Creates an empty table with the columns of `schema`.
     pub fn new(schema: &Schema) -> Self {
         let head = |field: &FieldRef| {
             let (name, kind) = (field.name().clone(), field.data_type());
@@ -48,7 +50,7 @@ impl Cells {
         Self { columns: schema.fields().iter().map(head).collect(), rows: Vec::new() }
     }
 
-    /// Adds rows.
+    /// Formats and appends a record batch.
     pub fn add(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
         let rows = in_utc(rows)?;
         let options = FormatOptions::default();
@@ -65,7 +67,7 @@ impl Cells {
     }
 }
 
-/// The same rows with every time that has a zone in UTC.
+/// Converts every timestamp column that has a time zone to UTC.
 fn in_utc(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     replaced(rows, |field| match field.data_type() {
         DataType::Timestamp(unit, Some(zone)) if zone.as_ref() != "UTC" => Some(DataType::Timestamp(*unit, Some("UTC".into()))),
@@ -73,7 +75,7 @@ fn in_utc(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     })
 }
 
-/// Columns of which `to` gives another type, cast to it; text is what a person would see.
+/// Casts each column for which `to` returns a type. A cast to a string uses Arrow's display format.
 fn replaced(rows: &RecordBatch, to: impl Fn(&Field) -> Option<DataType>) -> Result<RecordBatch, ArrowError> {
     let schema = rows.schema();
     if schema.fields().iter().all(|field| to(field).is_none()) {
@@ -108,7 +110,7 @@ fn as_text(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 pub mod samples {
-    //! Rows with something of everything, for exact texts.
+    //! Sample rows with many data types, for tests of exact output.
 
     use arrow::array::{
         BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, ListArray, TimestampMicrosecondArray,
@@ -118,7 +120,7 @@ pub mod samples {
 
     use super::*;
 
-    /// Three rows; the second is all null.
+    /// Returns three rows, of which the second is all null.
     pub fn rows() -> RecordBatch {
         let at = 1_793_536_496_000_000_000;
         let berlin = TimestampMicrosecondArray::from(vec![Some(at / 1000 + 250_000), None, Some(0)]).with_timezone("+02:00");

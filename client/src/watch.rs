@@ -1,5 +1,6 @@
-//! Watching a job: its events become progress on standard error, its end becomes a result or a failure.
-//! A watcher that loses the coordinator comes back to it and goes on where it was.
+//! Follows a job's event stream, shows its progress on stderr, and returns its outcome.
+//!
+//! If the connection to the coordinator is lost, [`follow`] reconnects and resumes without repeating any output.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -14,39 +15,39 @@ use crate::embedded::Client;
 use crate::failure::{Failure, is_transient};
 use crate::render::{Phase, Progress};
 
-/// Time for which a watcher looks for a coordinator that went away.
+/// Time after which the client stops trying to reconnect to the coordinator.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// Pause before the second try to reach it; doubled up to the longest.
+/// The delay before the first reconnection attempt. It doubles after each failure, up to [`MAX_BACKOFF`].
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
-/// Time between two looks at why a job waits.
+/// Interval between two requests for the reason why a job is waiting.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// How a job ended.
+/// The outcome of a finished job.
 #[derive(Debug)]
 pub struct Ended {
-    /// The exit code that says it.
+    /// The exit code that corresponds to the outcome.
     pub exit: Exit,
-    /// What went wrong, if something did.
+    /// The error message, or an empty string if the job succeeded.
     pub message: String,
-    /// Where the job file is wrong, if it is.
+    /// The error in the job file, with its position, if there is one.
     pub error: Option<v1::JobError>,
     /// The result object, if there is one.
     pub result: Option<Box<JobResult>>,
 }
 
-/// Watches a job to its end on one connection.
+/// Watches a job until it finishes, without reconnecting.
 pub async fn watch(client: &mut Client, job: &str, progress: &Progress) -> Result<Ended, Failure> {
     let mut viewer = Viewer::new(progress);
     match attend(client, job, &mut viewer, None).await? {
         Some(end) => ended(end),
-        None => Err(Failure::new(Exit::Unreachable, "the coordinator ended the stream of events before the job ended")),
+        None => Err(Failure::new(Exit::Unreachable, "the coordinator closed the event stream before the job finished")),
     }
 }
 
-/// Watches a job to its end, through restarts of the coordinator.
+/// Watches a job until it finishes, reconnecting if the coordinator restarts.
 pub async fn follow(place: &Place, client: Client, job: &str, progress: &Progress) -> Result<Ended, Failure> {
     let mut viewer = Viewer::new(progress);
     viewer.leaves = true;
@@ -54,20 +55,20 @@ pub async fn follow(place: &Place, client: Client, job: &str, progress: &Progres
     loop {
         let lost = match attend(&mut client, job, &mut viewer, Some(LOOK_EVERY)).await {
             Ok(Some(end)) => return ended(end),
-            Ok(None) => "it ended the stream of events".to_owned(),
+            Ok(None) => "the event stream was closed".to_owned(),
             Err(status) if is_transient(&status) => status.message().to_owned(),
             Err(status) => return Err(status.into()),
         };
         viewer.note(&format!(
-            "the coordinator at {} is gone ({lost}); the job goes on with it, reconnecting",
+            "lost the connection to the coordinator at {} ({lost}); the job resumes when the coordinator is back, reconnecting",
             place.target.address
         ));
         client = reconnect(place, &lost).await?;
-        viewer.note("connected again");
+        viewer.note("reconnected");
     }
 }
 
-/// Connects again, with growing pauses.
+/// Reconnects with exponential backoff. `lost` is the reason why the last connection ended.
 pub async fn reconnect(place: &Place, lost: &str) -> Result<Client, Failure> {
     let (began, mut pause) = (Instant::now(), FIRST_PAUSE);
     loop {
@@ -76,7 +77,7 @@ pub async fn reconnect(place: &Place, lost: &str) -> Result<Client, Failure> {
             Ok(client) => return Ok(client),
             Err(failure) if failure.exit != Exit::Unreachable => return Err(failure),
             Err(failure) if began.elapsed() > PATIENCE => {
-                let message = format!("{}; it went away {} minutes ago: {lost}", failure.message, PATIENCE.as_secs() / 60);
+                let message = format!("{}; the connection was lost {} minutes ago: {lost}", failure.message, PATIENCE.as_secs() / 60);
                 return Err(Failure::new(Exit::Unreachable, message));
             }
             Err(_) => pause = (pause * 2).min(LONGEST_PAUSE),
@@ -84,7 +85,9 @@ pub async fn reconnect(place: &Place, lost: &str) -> Result<Client, Failure> {
     }
 }
 
-/// Takes events from one connection; gives the end if it came. Looks now and then why the job waits.
+/// Consumes the events of one connection. Returns the final event, or `None` if the stream ends without it.
+///
+/// If `poll_interval` is set, also polls for the reason why the job is waiting.
 async fn attend(
     client: &mut Client,
     job: &str,
@@ -116,24 +119,27 @@ async fn attend(
     }
 }
 
-/// Shows events once. Every connection tells them from the job's start: phases come in the same order
-/// again, so those that were shown are counted and passed over.
+/// Displays each job event exactly once.
+///
+/// Every new connection replays the events from the start of the job. Phases always arrive in the same order, so the
+/// viewer counts those that it has shown and skips them in a replay.
 struct Viewer<'a> {
     progress: &'a Progress,
-    /// The phase that is shown now.
+    /// The phase that is currently displayed.
     open: Option<Phase>,
-    /// Phases whose start and end were shown.
+    /// The number of phases that were shown as started.
     started: usize,
+    /// The number of phases that were shown as finished.
     finished: usize,
-    /// Phases started on this connection.
+    /// The number of phases that have started on the current connection.
     at: usize,
-    /// The last step shown of the open phase.
+    /// The last step that was shown for the active phase.
     step: Option<u64>,
-    /// Notes and lines that were shown.
+    /// The messages that were shown, by timestamp and text.
     said: BTreeSet<(u64, String)>,
-    /// What the job waited for when it was last looked at.
+    /// The reason why the job was waiting at the last poll, without its details.
     waits: String,
-    /// Whether a viewer that is dropped leaves a job that goes on.
+    /// Whether the job keeps running when the viewer is dropped, so that its phase must not be reported as interrupted.
     leaves: bool,
 }
 
@@ -168,18 +174,18 @@ impl<'a> Viewer<'a> {
         self.progress.note(text);
     }
 
-    /// Says why the job waits when that has become another reason; numbers in it may change unsaid.
+    /// Prints why the job is waiting if the reason has changed. A change in the details alone is not printed.
     fn waiting(&mut self, why: &str) {
         let reason = why.split([':', ';']).next().unwrap_or_default().trim_matches(|c: char| c.is_ascii_digit());
         if reason != self.waits {
             self.waits = reason.to_owned();
             if !why.is_empty() {
-                self.note(&format!("the job {why}"));
+                self.note(&format!("job status: {why}"));
             }
         }
     }
 
-    /// The job has ended: a phase that is still shown ended with it.
+    /// Ends the active phase, if any, because the job has finished.
     fn end(&mut self) {
         drop(self.open.take());
     }
@@ -220,7 +226,7 @@ impl<'a> Viewer<'a> {
         }
     }
 
-    /// The open phase, if that is where this connection has got to.
+    /// Returns the active phase, unless the replay on this connection has not reached it yet.
     fn current(&self) -> Option<&Phase> {
         self.open.as_ref().filter(|_| self.at == self.started)
     }
@@ -245,12 +251,12 @@ fn ended(end: v1::JobEnded) -> Result<Ended, Failure> {
     let exit = exit_of(&end.state, end.kind());
     let result = match end.result.as_str() {
         "" => None,
-        text => Some(serde_json::from_str(text).map_err(|e| Failure::new(Exit::Failed, format!("read the job's result: {e}")))?),
+        text => Some(serde_json::from_str(text).map_err(|e| Failure::new(Exit::Failed, format!("failed to parse the job result: {e}")))?),
     };
     Ok(Ended { exit, message: end.message, error: end.error, result })
 }
 
-/// The exit code that says how a job ended.
+/// Returns the exit code for a job's final state and kind of failure.
 pub fn exit_of(state: &str, kind: v1::FailKind) -> Exit {
     match (state, kind) {
         ("succeeded", _) => Exit::Done,
@@ -261,11 +267,11 @@ pub fn exit_of(state: &str, kind: v1::FailKind) -> Exit {
     }
 }
 
-/// Resolves at the first Ctrl-C or request to terminate.
+/// Completes at the first SIGINT (Ctrl-C) or SIGTERM.
 pub async fn interrupted() {
     use tokio::signal::unix::{SignalKind, signal};
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) else {
-        // Without signals nobody can interrupt.
+        // If the signal handlers cannot be installed, never complete.
         return std::future::pending().await;
     };
     tokio::select! {
@@ -274,7 +280,7 @@ pub async fn interrupted() {
     }
 }
 
-/// Time given to a cancelled job to end.
+/// Time to wait for a cancelled job to stop.
 pub const CANCEL_GRACE: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
@@ -306,7 +312,7 @@ mod tests {
         for event in [started("plan"), finished("plan"), started("train"), warning(5), step(1), step(2)] {
             viewer.see(event);
         }
-        // The coordinator comes back and tells all from the start; training goes on at a checkpoint.
+        // The coordinator restarts and replays every event. Training resumes from a checkpoint.
         viewer.attach();
         for event in [started("plan"), finished("plan"), started("train"), warning(5), step(2), warning(9), step(3)] {
             viewer.see(event);
@@ -327,7 +333,7 @@ mod tests {
             viewer.waiting(why);
         }
         let text = caught.text();
-        assert_eq!(text, "the job waits for workers: 8 shards\nthe job waits for its turn: 1 ahead\n");
+        assert_eq!(text, "job status: waits for workers: 8 shards\njob status: waits for its turn: 1 ahead\n");
     }
 
     #[test]

@@ -1,5 +1,7 @@
-//! The SQL of the demos, run by DataFusion alone over small generated data and compared with what a few loops say.
-//! The views are taken from the job files as they are written.
+//! Tests of the demo jobs' SQL.
+//!
+//! The views are extracted from the job files, run by plain DataFusion on small generated datasets, and compared with
+//! simple reference loops.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,10 +13,10 @@ use arrow::datatypes::{DataType, Float64Type, Int64Type};
 use datafusion::prelude::{CsvReadOptions, ParquetReadOptions, SessionConfig, SessionContext};
 use sheaf_demo_data::{DATASETS, GenerateOptions, generate};
 
-/// 2021-01-01, the day of `diabetes-risk`, as days since 1970.
+/// 2021-01-01, the prediction date of `diabetes-risk`, in days since the Unix epoch.
 const AS_OF: i64 = 18_628;
 
-/// A demo's data and its session with all tables and views of the job.
+/// A DataFusion session with a demo's tables and views, and the demo's `prepare` SQL.
 struct Demo {
     session: SessionContext,
     prepare: String,
@@ -52,7 +54,8 @@ impl Demo {
     }
 }
 
-/// The views of a job file by name, in order, and its `prepare`; the parameter is bound as text.
+/// Returns the views of a job file as (name, SQL) in order, and its `prepare` SQL. `$as_of` is replaced with a date
+/// literal.
 fn statements(job: &str) -> (Vec<(String, String)>, String) {
     let lines: Vec<&str> = job.lines().collect();
     let block = |at: usize, indent: usize| {
@@ -71,7 +74,7 @@ fn statements(job: &str) -> (Vec<(String, String)>, String) {
     (views, block(prepare, 2))
 }
 
-/// Rows with their columns by name.
+/// A query result with access to columns by name.
 #[derive(Debug, PartialEq)]
 struct Rows(RecordBatch);
 
@@ -98,7 +101,7 @@ impl Rows {
         self.column(name, &DataType::Utf8).as_string::<i32>().iter().map(|v| v.map(str::to_owned)).collect()
     }
 
-    /// Microseconds since 1970.
+    /// Returns a timestamp column in microseconds since the Unix epoch.
     fn moments(&self, name: &str) -> Vec<i64> {
         self.whole(name)
     }
@@ -118,7 +121,7 @@ fn close(a: Option<f64>, b: Option<f64>) -> bool {
     }
 }
 
-/// The latest known value of a test for each patient, by a loop.
+/// Reference implementation: returns each patient's latest non-null value of a lab test before [`AS_OF`].
 async fn latest(demo: &Demo, test: &str) -> BTreeMap<i64, f64> {
     let labs = demo.rows("SELECT * FROM lab_results").await;
     let (patients, moments, ids) = (labs.whole("patient_id"), labs.moments("at"), labs.whole("lab_id"));
@@ -201,7 +204,8 @@ async fn vehicle_sensors_prepares_what_it_says() {
     assert!((12_000..30_000).contains(&labelled), "{labelled} readings have a label");
 }
 
-/// Windows have total orders and sums few terms: more partitions change nothing but last digits.
+/// The windows have total orders and the sums have few terms, so the number of partitions only affects floating-point
+/// rounding.
 #[tokio::test]
 async fn partitions_do_not_matter() {
     for (name, rows, key) in [("diabetes-risk", 600, "patient_id"), ("vehicle-sensors", 26_000, "reading_id")] {

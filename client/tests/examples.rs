@@ -1,5 +1,4 @@
-//! The examples that users start from: every job file is read without a complaint, and its tables are
-//! there (or made by the command that the file names).
+//! Tests of the example jobs: every job file parses without errors, and bundled data files exist.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::{Path, PathBuf};

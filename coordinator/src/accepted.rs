@@ -23,7 +23,7 @@ struct CachedPlan {
     accepted: Instant,
 }
 
-/// The cache. It is cheap to clone.
+/// A cache of job plans. It is cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Plans(Arc<Mutex<VecDeque<CachedPlan>>>);
 

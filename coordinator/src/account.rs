@@ -1,5 +1,7 @@
-//! What a stage cost, by worker and by step: what workers report of themselves, and the clock of each
-//! step, from which follow waiting, the coordinator's own share and who was waited for.
+//! Stage timings, per worker and per step.
+//!
+//! Workers report their own read, compute and merge times. The coordinator times each step with a [`StepClock`] and
+//! derives from both the idle time of each worker, its own overhead, and which worker was the straggler.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -7,49 +9,49 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use sheaf_proto::v1;
 
-/// What a stage cost.
+/// The timings and counters of one stage, or the sum over several stages.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
-    /// Time from opening to end, ns.
+    /// Wall-clock time from the start to the end of the stage, in nanoseconds.
     pub wall_ns: u64,
-    /// Rows gone through in the first step.
+    /// The number of rows processed in the first step.
     pub rows: u64,
-    /// Each worker's part.
+    /// The timings of each worker, by worker id.
     pub workers: BTreeMap<u64, WorkerAccount>,
-    /// All steps together.
+    /// The sum over all steps.
     pub steps: StepTotals,
-    /// Time that the other workers waited for this one, the slowest of a step, ns.
+    /// By worker id, the total time that other workers waited for it in steps where it was the slowest, in nanoseconds.
     pub waited_for: BTreeMap<u64, u64>,
 }
 
-/// One worker's part of a stage.
+/// The timings and counters of one worker in a stage.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerAccount {
-    /// Reading and encoding, ns.
+    /// Time spent reading and encoding, in nanoseconds.
     pub read_ns: u64,
-    /// Partials, ns.
+    /// Time spent computing partials, in nanoseconds.
     pub compute_ns: u64,
-    /// Merging, ns.
+    /// Time spent merging partials, in nanoseconds.
     pub merge_ns: u64,
-    /// Within steps that it took part in, neither reading nor computing nor merging, ns.
+    /// Idle time within the steps that the worker took part in, in nanoseconds.
     pub wait_ns: u64,
-    /// Rows gone through, over all steps.
+    /// The number of rows processed, summed over all steps.
     pub rows: u64,
     /// Bytes of input read.
     pub bytes_read: u64,
-    /// Blocks accepted from it.
+    /// The number of blocks accepted from the worker.
     pub blocks: u64,
-    /// Shards in those, over all steps.
+    /// The number of shards in the accepted blocks, summed over all steps.
     pub shards: u64,
-    /// Steps that it took part in to their end.
+    /// The number of steps that the worker took part in until their end.
     pub steps: u64,
-    /// Bytes of those blocks.
+    /// The size of the accepted blocks and partition results, in bytes.
     #[serde(default)]
     pub bytes_sent: u64,
 }
 
 impl WorkerAccount {
-    /// Time that it worked.
+    /// Returns the time spent reading, computing and merging.
     pub fn busy_ns(&self) -> u64 {
         self.read_ns + self.compute_ns + self.merge_ns
     }
@@ -68,21 +70,21 @@ impl WorkerAccount {
     }
 }
 
-/// Time of steps, each ns.
+/// A breakdown of the duration of one or more steps. All times are in nanoseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepTotals {
-    /// Steps.
+    /// The number of steps.
     pub count: u64,
-    /// From a step's message being ready to the next one's.
+    /// Wall-clock time from when a step's input is ready until the next step's input is ready.
     pub wall_ns: u64,
-    /// Ordering the step from all workers, and the slowest worker's fetching of a message too large for
-    /// the order itself.
+    /// Time to send the step to all workers, plus the longest time that a worker took to fetch a step input too large
+    /// to send inline.
     pub broadcast_ns: u64,
-    /// What the busiest worker read, computed and merged.
+    /// The time that the busiest worker spent reading, computing and merging.
     pub compute_ns: u64,
-    /// Merging what was left and updating the state, after the last block came.
+    /// Time to merge the remaining partials and update the state after the last block arrived.
     pub update_ns: u64,
-    /// What remains: wires, queues, waiting for a processor.
+    /// The remainder: network transfer, queueing and waiting for a CPU.
     pub overhead_ns: u64,
 }
 
@@ -98,7 +100,7 @@ impl StepTotals {
 }
 
 impl Account {
-    /// Takes in another stage's cost.
+    /// Adds the timings of another stage.
     pub fn add(&mut self, other: &Self) {
         self.wall_ns += other.wall_ns;
         self.rows += other.rows;
@@ -111,7 +113,9 @@ impl Account {
         }
     }
 
-    /// A worker's report of its time. `first`: of the first step, in which every row is met once.
+    /// Records the times reported by a worker.
+    ///
+    /// Rows count toward the stage's total only in the first step, where each row is seen exactly once.
     pub fn spent(&mut self, worker: u64, spent: &v1::Spent, first: bool) {
         let part = self.workers.entry(worker).or_default();
         part.read_ns += spent.read_ns;
@@ -122,7 +126,7 @@ impl Account {
         self.rows += if first { spent.rows } else { 0 };
     }
 
-    /// A block of so many shards and bytes was accepted from a worker.
+    /// Records a block that was accepted from a worker.
     pub fn accepted(&mut self, worker: u64, shards: u64, bytes: u64) {
         let part = self.workers.entry(worker).or_default();
         part.blocks += 1;
@@ -135,63 +139,64 @@ impl Account {
         self.workers.entry(worker).or_default().bytes_sent += bytes;
     }
 
-    /// Workers whose blocks were accepted.
+    /// Returns the number of workers that had at least one block accepted.
     pub fn contributors(&self) -> usize {
         self.workers.values().filter(|part| part.blocks > 0).count()
     }
 }
 
-/// The clock of one step.
+/// Measures the duration of one step.
 #[derive(Debug, Clone)]
 pub struct StepClock {
     began: Instant,
-    /// When the step's orders were out.
+    /// When the initial shard assignments had all been sent.
     sent: Option<Instant>,
-    /// When the last shard was in.
+    /// When the partial of the last shard arrived.
     complete: Option<Instant>,
-    /// When each worker got its first order.
+    /// When each worker received its first shard assignment.
     ordered: BTreeMap<u64, Instant>,
-    /// What each worker did for this step, ns.
+    /// The busy time of each worker in this step, in nanoseconds.
     busy: BTreeMap<u64, u64>,
-    /// The longest fetching of a message, ns.
+    /// The longest time that a worker took to fetch the step input, in nanoseconds.
     fetch_ns: u64,
     lost: BTreeSet<u64>,
 }
 
 impl StepClock {
-    /// The step's message is ready.
+    /// Starts the clock when the step input is ready.
     pub fn begin(now: Instant) -> Self {
         let (ordered, busy, lost) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
         Self { began: now, sent: None, complete: None, ordered, busy, fetch_ns: 0, lost }
     }
 
-    /// A worker was given shards of the step.
+    /// Records that a worker was assigned shards in this step.
     pub fn ordered(&mut self, worker: u64, now: Instant) {
         self.ordered.entry(worker).or_insert(now);
     }
 
-    /// The first round of orders is out.
+    /// Records that the initial shard assignments have been sent.
     pub fn sent(&mut self, now: Instant) {
         self.sent.get_or_insert(now);
     }
 
-    /// A worker's report of its time in this step.
+    /// Records the times that a worker reported for this step.
     pub fn spent(&mut self, worker: u64, spent: &v1::Spent) {
         *self.busy.entry(worker).or_default() += spent.read_ns + spent.compute_ns + spent.merge_ns;
         self.fetch_ns = self.fetch_ns.max(spent.fetch_ns);
     }
 
-    /// A worker is gone: what it waited for is nobody's waiting.
+    /// Records the loss of a worker, so that it is not counted as idle.
     pub fn lost(&mut self, worker: u64) {
         self.lost.insert(worker);
     }
 
-    /// Every shard is in.
+    /// Records that the partials of all shards have arrived.
     pub fn complete(&mut self, now: Instant) {
         self.complete.get_or_insert(now);
     }
 
-    /// The state is updated: enters the step into the account. `None` if it was not complete.
+    /// Stops the clock after the state update and adds the step to the stage's timings. Returns `None` if the step
+    /// never completed.
     pub fn end(self, now: Instant, account: &mut Account) -> Option<EndedStep> {
         let complete = self.complete?;
         let mut waited = BTreeMap::new();
@@ -205,7 +210,8 @@ impl StepClock {
             waited.insert(*worker, wait_ns);
             part.wait_ns += wait_ns;
             part.steps += 1;
-            // No more than the step lasted for this worker: one that came late did not wait before.
+            // Cap the wait at the time since this worker's assignment: a worker that joined late was not waiting before
+            // then.
             behind += busiest.saturating_sub(busy).min(ns(complete, *ordered));
         }
         let slowest = self.busy.iter().max_by_key(|(worker, busy)| (**busy, std::cmp::Reverse(**worker)));
@@ -227,22 +233,22 @@ impl StepClock {
     }
 }
 
-/// A step that is over.
+/// The timings of a completed step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndedStep {
-    /// What its time went into.
+    /// The breakdown of the step's duration.
     pub totals: StepTotals,
-    /// How long each worker waited in it, ns.
+    /// The idle time of each worker, in nanoseconds.
     pub waited: BTreeMap<u64, u64>,
 }
 
 impl StepTotals {
-    /// The step's whole time.
+    /// Returns the wall-clock time of the step.
     pub fn wall(&self) -> Duration {
         Duration::from_nanos(self.wall_ns)
     }
 
-    /// The step's time without the work of the busiest worker.
+    /// Returns the wall-clock time minus the busy time of the busiest worker.
     pub fn beside_compute(&self) -> Duration {
         Duration::from_nanos(self.wall_ns.saturating_sub(self.compute_ns))
     }

@@ -1,4 +1,4 @@
-//! The coordinator's pages on the admin port.
+//! Admin endpoints of the coordinator: metrics, liveness and readiness.
 
 use std::time::Duration;
 
@@ -8,26 +8,26 @@ use tokio::sync::oneshot;
 use crate::context::Context;
 use crate::event_loop::Input;
 
-/// An event loop that answers later than this is stuck.
+/// The event loop is considered stuck if it does not respond within this time.
 const LOOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// [`Pages`] over the log and the event loop.
+/// Implements [`Pages`] using the Raft log and the event loop.
 pub struct CoordinatorPages {
-    /// Shared things.
+    /// The coordinator's shared state.
     pub context: Context,
-    /// Whether the coordinator takes work.
+    /// Whether the coordinator accepts work.
     pub readiness: Readiness,
 }
 
 impl CoordinatorPages {
-    /// Has the loop bring the metrics up to date, which also shows that it goes round.
+    /// Asks the event loop to refresh the gauges. A reply also proves that the loop is responsive.
     async fn observe(&self) -> Result<(), String> {
         let (reply, answer) = oneshot::channel();
         self.context.events.send(Input::Observe(reply));
         match tokio::time::timeout(LOOP_TIMEOUT, answer).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err("the event loop has ended".to_owned()),
-            Err(_) => Err(format!("the event loop did not answer within {} s", LOOP_TIMEOUT.as_secs())),
+            Ok(Err(_)) => Err("the event loop has stopped".to_owned()),
+            Err(_) => Err(format!("the event loop did not respond within {} s", LOOP_TIMEOUT.as_secs())),
         }
     }
 }
@@ -35,7 +35,7 @@ impl CoordinatorPages {
 #[tonic::async_trait]
 impl Pages for CoordinatorPages {
     async fn metrics(&self) -> Result<String, String> {
-        // The numbers of a coordinator that is stuck are worth more than none.
+        // Stale metrics are more useful than none when the event loop is stuck.
         if let Err(why) = self.observe().await {
             tracing::warn!(why, "metrics may be out of date");
         }
@@ -46,8 +46,8 @@ impl Pages for CoordinatorPages {
 
     async fn live(&self) -> Result<(), String> {
         let observed = self.observe().await;
-        // One that has said that it stops has ended its loop, and ends by itself: restarting it would only cut
-        // short what it still writes.
+        // A coordinator that is shutting down has already stopped its event loop. Report it as live, because a restart
+        // would interrupt its final writes.
         if self.readiness.state().is_err() { Ok(()) } else { observed }
     }
 

@@ -1,5 +1,7 @@
-//! The board of what runs in SQL: questions, and the queries of jobs. It is this leader's memory alone: a question ends with
-//! its coordinator, and what a job's query did is in the job's log.
+//! Registry of running and recently finished SQL queries: ad-hoc queries and the `prepare` queries of jobs.
+//!
+//! The registry is held only in the leader's memory. An ad-hoc query does not survive a coordinator restart, and the
+//! stages of a job's query are also written to the job log.
 
 mod counts;
 mod wire;
@@ -17,38 +19,38 @@ pub use self::counts::Counts;
 pub use self::wire::Asking;
 use crate::context::now;
 
-/// Questions that have ended and are still known, and as many queries of jobs.
+/// The number of finished queries that are retained, separately for ad-hoc queries and job queries.
 const REMEMBERED: usize = 100;
 
-/// Characters of a question's id after its `Q`.
+/// The number of characters in a query id after the leading `Q`.
 const ID_LETTERS: usize = 9;
 
-/// What runs and ran lately; cheap to clone.
+/// The running and recently finished queries. It is cheap to clone.
 #[derive(Clone)]
 pub struct Board {
-    /// Those that run by their start; one that ends goes to the back.
+    /// Running queries are in start order. A query moves to the back when it finishes.
     entries: Arc<Mutex<Vec<Entry>>>,
     counts: Counts,
 }
 
-/// How a query ended.
+/// The final state of a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// With so many rows.
+    /// The query succeeded with this number of rows.
     Succeeded(u64),
-    /// With this error.
+    /// The query failed with this error.
     Failed(String),
-    /// Somebody stopped it, or its asker left.
+    /// A user cancelled the query, or its client disconnected.
     Cancelled,
 }
 
-/// A query's place on the board; dropped before its end, it counts as cancelled.
+/// A handle to a registered query. Dropping it before [`Self::end`] marks the query as cancelled.
 pub struct Posted {
-    /// Its id.
+    /// The query id.
     pub id: String,
-    /// Where the query engine shows it.
+    /// The tracker to which the query engine reports progress.
     pub sight: Sight,
-    /// Set when somebody cancels the question.
+    /// Triggered when the query is cancelled.
     pub cancel: CancellationToken,
     board: Board,
 }
@@ -59,31 +61,31 @@ struct Entry {
     sight: Sight,
     cancel: CancellationToken,
     started_ms: u64,
-    /// When and how.
+    /// The end time in milliseconds and the final state, once the query has finished.
     end: Option<(u64, Outcome)>,
 }
 
-/// For whom a query runs.
+/// The origin of a query.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// Somebody who waits for the rows.
+    /// An ad-hoc query whose client is waiting for the rows.
     Question(Asking),
-    /// A job's `prepare`.
+    /// The `prepare` query of a job.
     Job(JobId),
 }
 
-/// Whether an id, or the beginning of one, is a question's: those of jobs begin with a digit.
+/// Returns whether an id or id prefix refers to an ad-hoc query. Job ids start with a digit.
 pub fn names_question(id: &str) -> bool {
     id.starts_with(['Q', 'q'])
 }
 
 impl Board {
-    /// An empty one.
+    /// Creates an empty registry.
     pub fn new(counts: Counts) -> Self {
         Self { entries: Arc::default(), counts }
     }
 
-    /// A query begins.
+    /// Registers a query that is starting.
     pub fn post(&self, owner: Owner) -> Posted {
         // The end of a ULID is its random part.
         let id = format!("Q{}", &ulid::Ulid::new().to_string()[ulid::ULID_LEN - ID_LETTERS..]);
@@ -94,7 +96,7 @@ impl Board {
         posted
     }
 
-    /// Questions in a state (empty: any), newest first.
+    /// Returns the ad-hoc queries in `state`, newest first. An empty `state` matches all of them.
     pub fn questions(&self, state: &str) -> Vec<v1::QuestionSummary> {
         let fits = |entry: &&Entry| state.is_empty() || entry.state() == state;
         let mut questions: Vec<_> = self.entries().iter().filter(fits).filter_map(wire::question).collect();
@@ -102,33 +104,33 @@ impl Board {
         questions
     }
 
-    /// The only question whose id begins so.
+    /// Returns the ad-hoc query with the given id or unique id prefix.
     pub fn question(&self, text: &str) -> Result<v1::QuestionSummary, Status> {
         let (prefix, entries) = (text.to_ascii_uppercase(), self.entries());
         let mut found = entries.iter().filter(|entry| entry.id.starts_with(&prefix)).filter_map(wire::question);
         let message = match (found.next(), found.next()) {
             (Some(question), None) => return Ok(question),
-            (Some(_), Some(_)) => format!("{text} is the beginning of several questions; give more of the id"),
-            (None, _) => format!("question {text:.64} not found; `sheaf jobs list --questions` shows those that are known"),
+            (Some(_), Some(_)) => format!("id prefix {text} matches several queries; use a longer prefix"),
+            (None, _) => format!("query {text:.64} not found; run `sheaf jobs list --queries` to list recent queries"),
         };
         Err(Status::not_found(message))
     }
 
-    /// Ends a question; gives it as it was.
+    /// Cancels an ad-hoc query and returns its summary from before the cancellation.
     pub fn cancel(&self, text: &str) -> Result<v1::QuestionSummary, Status> {
         let question = self.question(text)?;
         self.end(&question.question, Outcome::Cancelled);
         Ok(question)
     }
 
-    /// Stages of a job's latest query.
+    /// Returns the stages of a job's most recent query.
     pub fn stages(&self, job: &JobId) -> Vec<v1::QueryStage> {
         let entries = self.entries();
         let latest = entries.iter().rfind(|entry| matches!(&entry.owner, Owner::Job(owner) if owner == job));
         latest.map(|entry| wire::stages(entry.sight.seen())).unwrap_or_default()
     }
 
-    /// Tasks that run, by the number of their worker.
+    /// Returns the number of running query tasks, by worker id.
     pub fn tasks(&self) -> BTreeMap<u64, u32> {
         let (mut tasks, entries) = (BTreeMap::new(), self.entries());
         let stages = entries.iter().filter(|entry| entry.end.is_none()).flat_map(|entry| entry.sight.seen().stages);
@@ -138,17 +140,17 @@ impl Board {
         tasks
     }
 
-    /// Brings the gauge of waiting work up to date.
+    /// Refreshes the gauge of pending work.
     pub fn observe(&self) {
         let waiting = |entry: &Entry| {
             let seen = entry.sight.seen();
-            // Jobs that wait for a worker are counted with the control engine's work.
+            // Jobs that are waiting for a worker are already counted from the scheduler state machine.
             seen.open_tasks() + u64::from(seen.waits_for_worker && matches!(entry.owner, Owner::Question(_)))
         };
         self.counts.observe_queries(self.entries().iter().filter(|entry| entry.end.is_none()).map(waiting).sum());
     }
 
-    /// The first end of a query counts.
+    /// Marks a query as finished. Does nothing if it has already finished.
     fn end(&self, id: &str, outcome: Outcome) {
         let mut entries = self.entries();
         let Some(at) = entries.iter().position(|entry| entry.id == id && entry.end.is_none()) else { return };
@@ -159,6 +161,7 @@ impl Board {
             entry.cancel.cancel();
         }
         entries.push(Entry { end: Some((ended_ms, outcome)), ..entry });
+        // Evict the oldest finished query of this kind if there are too many.
         let mut ended = (0..entries.len()).filter(|at| entries[*at].end.is_some() && entries[*at].owner.kind() == kind);
         if let Some(oldest) = ended.nth_back(REMEMBERED) {
             entries.remove(oldest);
@@ -171,7 +174,7 @@ impl Board {
 }
 
 impl Posted {
-    /// The query has ended.
+    /// Records the final state of the query.
     pub fn end(self, outcome: Outcome) {
         self.board.end(&self.id, outcome);
     }

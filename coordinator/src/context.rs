@@ -1,4 +1,4 @@
-//! What services and drivers share.
+//! Shared state of the coordinator's services and job drivers, the accepted form of a job, and the coordinator's clock.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -26,92 +26,92 @@ use crate::machine::Jobs;
 use crate::merge_pool::MergePool;
 use crate::metrics::Metrics;
 
-/// Shared by services and drivers; cheap to clone.
+/// The state shared by services and drivers. It is cheap to clone.
 #[derive(Clone)]
 pub struct Context {
-    /// The durable log.
+    /// The Raft log.
     pub log: Consensus<Jobs>,
-    /// Documents of the store.
+    /// The content-addressed documents in the store.
     pub documents: Documents,
-    /// Models.
+    /// The model registry.
     pub registry: Registry,
     /// Object stores that jobs may read.
     pub stores: Stores,
-    /// The query engine.
+    /// The distributed query engine.
     pub queries: Queries,
-    /// What runs in it.
+    /// The running and recently finished queries.
     pub board: Board,
     /// Plans of jobs that have not started.
     pub plans: Plans,
-    /// Location of the store (registry, job areas).
+    /// The root location of the store, which holds the model registry and the job directories.
     pub base: String,
-    /// The event loop.
+    /// The handle for sending inputs to the event loop.
     pub events: LoopHandle,
     /// The threads that merge partials.
     pub merging: MergePool,
-    /// What watchers see.
+    /// The event feeds of jobs, for clients that watch them.
     pub feeds: Feeds,
-    /// What is counted.
+    /// The Prometheus metrics.
     pub metrics: Metrics,
     /// Time between checkpoints.
     pub checkpoint_every: Duration,
-    /// Its log outlives the process.
+    /// Whether the Raft log outlives the process. It does not in an embedded cluster.
     pub is_durable: bool,
-    /// Set when the coordinator stops: nothing new is taken, streams end.
+    /// Triggered when the coordinator shuts down: new requests are rejected and streams end.
     pub closing: CancellationToken,
 }
 
-/// What the log points to for a job: the order and the time that `now()` means in it.
+/// An accepted job: the request and everything that was resolved at submission. The Raft log points to this document.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Spec {
-    /// What was ordered.
+    /// The job request.
     pub order: Order,
-    /// Pinned time, ns since 1970 UTC.
+    /// The value of `now()` in this job, in nanoseconds since the Unix epoch.
     pub now_ns: i64,
-    /// Fingerprint of the data that the order was checked against.
+    /// The fingerprint of the data that the request was validated against.
     pub data: String,
-    /// The existing model that the job names, and what the job is with it.
+    /// The existing model that the job refers to, and the job merged with that model's settings.
     #[serde(default)]
     pub existing: Option<Existing>,
-    /// The model that the job's training goes on from.
+    /// The model that training continues from (warm start).
     #[serde(default)]
     pub earlier: Option<ModelId>,
     /// Fingerprint of the rows that a job with a `predict` section scores.
     #[serde(default)]
     pub scored: Option<String>,
-    /// The job that this one tries again.
+    /// The id of the job that this one retries.
     #[serde(default)]
     pub retry_of: Option<String>,
-    /// What was expected of it when it was accepted.
+    /// The size estimate made at submission.
     #[serde(default)]
     pub estimate: Estimate,
-    /// The trigger that submitted it, and why.
+    /// The trigger that submitted the job, and the reason why it fired.
     #[serde(default)]
     pub cause: Option<String>,
 }
 
 impl Spec {
-    /// An order that has not been checked.
+    /// Wraps a request that has not been validated yet.
     pub fn of(order: Order) -> Self {
         let (data, estimate) = Default::default();
         Self { order, now_ns: 0, data, existing: None, earlier: None, scored: None, retry_of: None, estimate, cause: None }
     }
 }
 
-/// What a job will take, as far as it is known before it starts.
+/// The estimated size of a job before it starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Estimate {
-    /// Rows before filters.
+    /// The number of rows before filters.
     pub rows: u64,
-    /// Row groups to be read.
+    /// The number of row groups to read.
     pub units: u64,
-    /// Canonical shards.
+    /// The number of canonical shards.
     pub shards: u64,
-    /// Encoded training data over all workers, bytes.
+    /// The size of the encoded training data over all workers, in bytes.
     pub encoded_bytes: u64,
-    /// Workers that were there.
+    /// The number of workers connected at submission.
     pub workers: u32,
-    /// Their memory for encoded data, bytes.
+    /// The total memory of those workers, in bytes.
     pub memory_bytes: u64,
 }
 
@@ -123,7 +123,7 @@ impl From<&Estimate> for v1::JobEstimate {
     }
 }
 
-/// The leader's clock, as written into the log.
+/// Returns the leader's time in milliseconds, as written to the log. It never goes backward within a process.
 pub fn now() -> Millis {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64);
     let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
@@ -131,7 +131,9 @@ pub fn now() -> Millis {
     Millis(steady(last.get_or_insert((wall, instant)), wall, instant))
 }
 
-/// The later of the system's clock and of where it would be by now. Counted from one moment, so that no fractions get lost.
+/// Returns the later of the system time and the time extrapolated from `last` with the monotonic clock.
+///
+/// Extrapolating from a fixed reference point avoids accumulating rounding errors.
 fn steady(last: &mut (u64, Instant), wall: u64, instant: Instant) -> u64 {
     let counted = last.0 + instant.duration_since(last.1).as_millis() as u64;
     if wall > counted {
@@ -140,26 +142,28 @@ fn steady(last: &mut (u64, Instant), wall: u64, instant: Instant) -> u64 {
     wall.max(counted)
 }
 
-/// The last time that was taken from the system's clock, and when: where that is set back, time goes on from there, or deadlines
-/// and the silence of workers would stand still.
+/// The last adopted system time, and the instant at which it was read.
+///
+/// If the system clock is set back, time continues from here. Otherwise deadlines and heartbeat timeouts would stall.
 static LAST: Mutex<Option<(u64, Instant)>> = Mutex::new(None);
 
 impl Context {
-    /// Proposes an entry; a rejection is a fault of ours. With a log that has stopped it never returns: the
-    /// process is about to end, and nothing may go on as if the entry had been refused. An entry that is on
-    /// its way is written whether or not its proposer waits for it.
+    /// Proposes an entry to the log. A rejected entry is an internal error.
+    ///
+    /// If the log has stopped, this never returns: the process is about to exit, and the caller must not proceed as if
+    /// the entry had been rejected. The entry is written even if the returned future is dropped.
     pub async fn propose(&self, entry: Entry) -> Result<Reply, Fault> {
         let log = self.log.clone();
         let proposed = tokio::spawn(async move { log.propose(entry).await });
-        match proposed.await.map_err(|e| Fault::internal(format!("proposing an entry broke off: {e}")))? {
-            Ok(Reply::Rejected(reason)) => Err(Fault::internal(format!("the log refused an entry: {reason}"))),
+        match proposed.await.map_err(|e| Fault::internal(format!("the task that proposes a log entry failed: {e}")))? {
+            Ok(Reply::Rejected(reason)) => Err(Fault::internal(format!("the log rejected an entry: {reason}"))),
             Ok(reply) => Ok(reply),
             Err(ConsensusError::Stopped { .. }) => std::future::pending().await,
             Err(error) => Err(Fault::internal(error)),
         }
     }
 
-    /// Reads the state behind the log; as [`Context::propose`], it outlives no log.
+    /// Reads the replicated state. Like [`Self::propose`], it never returns if the log has stopped.
     pub async fn read<T>(&self, read: impl FnOnce(&Jobs) -> T + Send) -> Result<T, Fault> {
         match self.log.read(read).await {
             Ok(value) => Ok(value),
@@ -168,12 +172,12 @@ impl Context {
         }
     }
 
-    /// Tells cleaners by which documents a job is remembered.
+    /// Records the documents that garbage collection must retain for a job.
     pub async fn needs(&self, job: &JobId, documents: Vec<String>, ended: bool) -> Result<(), Fault> {
         self.registry.shelf().write(&format!("jobs/{job}/{NEEDS}"), &Needs { documents, ended }).await
     }
 
-    /// Refuses what is new when the coordinator is stopping.
+    /// Returns an error if the coordinator is shutting down.
     pub fn accepting(&self) -> Result<(), Status> {
         match self.closing.is_cancelled() {
             true => Err(stopping()),
@@ -182,9 +186,9 @@ impl Context {
     }
 }
 
-/// What callers of a coordinator that stops are told; their jobs go on when it is back.
+/// Returns the status that clients receive while the coordinator is shutting down.
 pub fn stopping() -> Status {
-    Status::unavailable("the coordinator is stopping; its jobs go on when it is back")
+    Status::unavailable("the coordinator is stopping; its jobs will resume when it restarts")
 }
 
 #[cfg(test)]

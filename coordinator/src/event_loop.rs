@@ -1,5 +1,7 @@
-//! The event loop: the one owner of the engine. Inputs become events, commands are carried out in
-//! order. It never computes and never waits.
+//! The coordinator's event loop, which is the sole owner of the scheduler state machine.
+//!
+//! It translates inputs into scheduler events and executes the resulting commands in order. It never blocks or does
+//! heavy computation.
 
 mod exchanging;
 mod explaining;
@@ -31,12 +33,13 @@ use crate::feed::Feeds;
 use crate::host::{HostOrder, Product};
 use crate::metrics::Metrics;
 
-/// Messages up to this size travel on the control stream.
+/// Step inputs up to this size are sent inline on the control stream. Workers fetch larger ones.
 const INLINE_MESSAGE: usize = 64 << 10;
 
-/// Bytes of chapters in one answer; a single larger chapter goes alone.
+/// The maximum size of the broadcast variables in one response. A single larger variable is sent on its own.
 const CHAPTERS_AT_ONCE: usize = 32 << 20;
 
+/// A connected worker.
 struct WorkerEntry {
     instance: u64,
     commands: mpsc::UnboundedSender<Result<v1::JoinClusterResponse, tonic::Status>>,
@@ -44,10 +47,11 @@ struct WorkerEntry {
     doings: watching::Doings,
     /// The address at which other workers reach it, or empty.
     peer_address: String,
-    /// The size and the highest number of the last list of workers that it was sent.
+    /// The length and the highest worker id of the last peer list sent to this worker.
     known_peers: Option<(usize, WorkerId)>,
 }
 
+/// A running stage.
 struct StageEntry {
     opening: Opening,
     opened: Instant,
@@ -60,7 +64,7 @@ struct StageEntry {
     exchange: Option<ExchangePlan<Bytes, KeyedPayload>>,
     clock: Option<StepClock>,
     covered: u64,
-    /// Steps that an earlier leader took.
+    /// The number of steps that a previous leader completed.
     first: u64,
     steps: u64,
     reports: Vec<Vec<Report>>,
@@ -69,7 +73,7 @@ struct StageEntry {
     fault: Option<Fault>,
 }
 
-/// The loop's state.
+/// The state of the event loop.
 pub struct EventLoop {
     engine: Engine,
     feeds: Feeds,
@@ -80,9 +84,9 @@ pub struct EventLoop {
     heartbeat: Duration,
     reduce_scatter: ReduceScatterMode,
     metrics: Metrics,
-    /// What the finished stages of jobs cost, by phase.
+    /// The timings of each job's finished stages, with their phase names.
     finished: BTreeMap<JobId, Vec<(String, Account)>>,
-    /// Jobs that have ended and are still in there.
+    /// The ended jobs that are still in `finished_timings`, oldest first.
     remembered: VecDeque<JobId>,
 }
 
@@ -90,7 +94,8 @@ fn wire_ranges(ranges: Vec<Range<u32>>) -> Vec<v1::ShardRange> {
     ranges.into_iter().map(|r| v1::ShardRange { start: r.start, end: r.end }).collect()
 }
 
-/// Chapters of `range` as far as one answer takes them; at least one. Nothing if they are not all there.
+/// Returns as many broadcast variables of `range` as fit in one response, and at least one. Returns `None` if `range`
+/// is out of bounds.
 fn some_chapters(chapters: &[KeyedPayload], range: Range<u32>, accepts_keys: bool) -> Option<v1::FetchChaptersResponse> {
     let (mut response, mut bytes) = (v1::FetchChaptersResponse::default(), 0);
     for chapter in chapters.get(range.start as usize..range.end as usize)? {
@@ -105,7 +110,7 @@ fn some_chapters(chapters: &[KeyedPayload], range: Range<u32>, accepts_keys: boo
 }
 
 impl EventLoop {
-    /// A loop around an engine.
+    /// Creates an event loop for a scheduler state machine.
     pub fn new(engine: Engine, feeds: Feeds, heartbeat: Duration, reduce_scatter: ReduceScatterMode, metrics: Metrics) -> Self {
         Self {
             engine,
@@ -122,7 +127,7 @@ impl EventLoop {
         }
     }
 
-    /// Runs until every handle is gone.
+    /// Runs until every handle has been dropped.
     pub async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<Input>) {
         let mut ticks = tokio::time::interval(Duration::from_millis(100));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -152,11 +157,11 @@ impl EventLoop {
             }
             Input::FetchMessage { stage, step, reply } => {
                 let entry = self.stages.get(&stage).filter(|entry| entry.step == step);
-                // The asker may have gone; its stream tells.
+                // The requester may have disconnected, which its stream reports.
                 let _ = reply.send(entry.map(|entry| entry.message.bytes.clone()));
             }
             Input::FetchChapters { stage, range, accepts_keys, reply } => {
-                // The asker may have gone; its stream tells.
+                // The requester may have disconnected, which its stream reports.
                 let _ = reply.send(self.stages.get(&stage).and_then(|entry| some_chapters(&entry.chapters, range, accepts_keys)));
             }
             Input::FetchPayload(key, reply) => {
@@ -202,6 +207,8 @@ impl EventLoop {
         self.handle_with(event, &mut payload);
     }
 
+    /// Passes an event to the scheduler and executes its commands. `payload` is the pushed value that an accept command
+    /// consumes.
     fn handle_with(&mut self, event: Event, payload: &mut Option<(WorkerId, Option<Bytes>)>) {
         self.metrics.event(&event);
         let began = Instant::now();
@@ -225,8 +232,8 @@ impl EventLoop {
             .find(|(_, entry)| entry.instance != 0 && entry.instance == hello.instance)
             .map(|(worker, _)| *worker);
         if let Some(worker) = earlier {
-            // Its old stream may be silent for a while yet.
-            self.event(Event::WorkerLost { worker, reason: "it joined again".to_owned() });
+            // The worker has reconnected. Its old stream may take a while to time out, so drop it now.
+            self.event(Event::WorkerLost { worker, reason: "it reconnected".to_owned() });
         }
         let worker = WorkerId(self.next_worker);
         self.next_worker += 1;
@@ -277,7 +284,7 @@ impl EventLoop {
         }
         let event = Event::ShardFailed { worker, stage: stage.clone(), token, shard, retry, own, message };
         self.handle(event);
-        // It tells the kind of the failure that follows at once, and of no later one.
+        // The stored error gives the kind of a job failure caused by this event, and must not apply to later ones.
         if let Some(entry) = self.stages.get_mut(&stage) {
             entry.fault = None;
         }
@@ -290,7 +297,7 @@ impl EventLoop {
             opening,
             opened: Instant::now(),
             step: Step(0),
-            // The engine reports a plan that cannot be cut.
+            // The scheduler reports an invalid plan itself.
             units: plan.cuts().map_or(0, |cuts| cuts.len() - 1),
             message: KeyedPayload::default(),
             chapters: Vec::new(),
@@ -352,14 +359,14 @@ impl EventLoop {
     fn end_stage(&mut self, stage: &Stage, result: impl FnOnce(&mut StageEntry) -> Result<Ended, Fault>) {
         let Some(mut entry) = self.stages.remove(stage) else { return };
         let result = result(&mut entry);
-        // A driver that was stopped does not wait any more.
+        // A stopped driver no longer waits for the reply.
         let _ = entry.opening.reply.send(result);
         self.handle(Event::StageClosed { stage: stage.clone() });
     }
 
     fn note_report(&mut self, stage: &Stage, report: Vec<Report>) {
         let Some(entry) = self.stages.get_mut(stage) else { return };
-        // Training's first step only surveys the rows and reports no loss; it is a step all the same.
+        // The first training step only collects statistics and reports no loss, but it still counts as a step.
         let trains = entry.opening.position.is_some() && entry.steps > entry.first;
         if report.is_empty() && !trains {
             return;
@@ -406,13 +413,13 @@ impl EventLoop {
             Command::RefuseSum { worker, stage, step, range, reason } => {
                 *payload = None;
                 self.metrics.refused(&reason);
-                debug!(job = %stage.job, stage = stage.number, step = step.0, worker = worker.0, ?range, reason, "sum refused");
+                debug!(job = %stage.job, stage = stage.number, step = step.0, worker = worker.0, ?range, reason, "sum rejected");
             }
             Command::Exchange(message) => self.execute_exchange(message, payload.take()),
             Command::Refuse { worker, stage, step, block, reason } => {
                 *payload = None;
                 self.metrics.refused(&reason);
-                debug!(job = %stage.job, stage = stage.number, step = step.0, worker = worker.0, ?block, reason, "block refused");
+                debug!(job = %stage.job, stage = stage.number, step = step.0, worker = worker.0, ?block, reason, "block rejected");
             }
             Command::CompleteStep { stage, .. } => {
                 let offer = self.create_offer(&stage);
@@ -437,7 +444,7 @@ impl EventLoop {
         self.send_peers(worker);
         let Some(entry) = self.stages.get_mut(stage) else { return };
         entry.clock.iter_mut().for_each(|clock| clock.ordered(worker.0, Instant::now()));
-        // A message with a key is counted piece by piece, as it is fetched.
+        // A step input with a content key is counted piece by piece as workers fetch it.
         self.metrics.message_sent(entry.message.inline_bytes().len());
         let fetch = entry.message.bytes.len() > INLINE_MESSAGE;
         let compute = v1::Compute {
@@ -485,18 +492,19 @@ impl EventLoop {
 
     fn order(&self, order: DriverOrder) {
         if let Some(drivers) = &self.drivers {
-            // Drivers end with the coordinator.
+            // The receiver is gone only if the coordinator is shutting down.
             let _ = drivers.send(order);
         }
     }
 
     fn tell(&self, worker: WorkerId, command: Wire) {
         if let Some(entry) = self.workers.get(&worker) {
-            // A stream that broke is reported as a loss by the service.
+            // The worker service reports a broken stream as a lost worker.
             let _ = entry.commands.send(Ok(v1::JoinClusterResponse { command: Some(command) }));
         }
     }
 
+    /// Sends the progress of a stage's phase to watchers, at most every 100 ms unless `force` is set.
     fn show(&mut self, stage: &Stage, last: bool) {
         let Some(entry) = self.stages.get_mut(stage) else { return };
         if !last && entry.shown.elapsed() < Duration::from_millis(100) {
@@ -506,7 +514,7 @@ impl EventLoop {
         let phase = entry.opening.phase.clone();
         let beside = |other: &Stage, entry: &StageEntry| other.job == stage.job && entry.opening.phase == phase;
         let mut progress = v1::PhaseProgress { phase: phase.clone(), ..Default::default() };
-        // Stages side by side are one phase to people.
+        // Concurrent stages are shown to users as a single phase.
         for (_, entry) in self.stages.iter().filter(|(other, entry)| beside(other, entry)) {
             progress.done += entry.covered;
             progress.total += u64::from(entry.opening.plan.shards);

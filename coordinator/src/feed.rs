@@ -1,5 +1,7 @@
-//! What watchers of a job see: all events from its start, then new ones as they come; beside them the
-//! job's log lines. Bounded: long jobs lose old progress and old steps, never phases or their end.
+//! Job event feeds: publish/subscribe of a job's events and log lines.
+//!
+//! A watcher first receives all events since the job started, and then new ones as they occur. Memory is bounded: a
+//! long job drops old progress and step events, but never phase events or its end.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,22 +13,22 @@ use tokio::sync::watch;
 
 use crate::context::now;
 
-/// Steps kept for late watchers; of later ones only the newest.
+/// The number of step events retained for late watchers. Of later steps, only the newest is retained.
 const KEEP_STEPS: usize = 20_000;
 
-/// Log lines kept of a job; the least important old ones go first.
+/// The number of log lines retained per job. Old lines of the lowest levels are dropped first.
 const KEEP_LINES: usize = 4_000;
 
-/// Feeds kept of jobs that have ended; older ones are read from the log and the store.
+/// The number of feeds retained for ended jobs. Older ones are rebuilt from the Raft log and the store.
 const KEEP_ENDED: usize = 200;
 
-/// The level of steps that end no tree or epoch. Only who asks for them gets their lines.
+/// The log level of steps that do not complete a tree or an epoch. These lines are sent only on request.
 pub const TRACE: &str = "trace";
 
-/// What learners count that take several steps for one, and what one of them is called.
+/// The report keys of training rounds that span several steps, each with the name of a single round.
 const ROUNDS: [(&str, &str); 2] = [("trees", "tree"), ("epochs", "epoch")];
 
-/// Events of one job.
+/// The events and log lines of one job.
 #[derive(Debug)]
 pub struct Feed {
     state: Mutex<State>,
@@ -35,10 +37,10 @@ pub struct Feed {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Number of the newest event or line; they count together, from 1.
+    /// The sequence number of the newest event or line. Events and lines share one sequence, starting at 1.
     newest: u64,
     events: Vec<(u64, Event)>,
-    /// What only its newest matters of: progress, and steps beyond those kept.
+    /// Events of which only the newest is retained: progress, and steps beyond `MAX_RETAINED_STEPS`.
     passing: BTreeMap<&'static str, (u64, Event)>,
     steps: usize,
     lines: VecDeque<Line>,
@@ -50,7 +52,7 @@ struct State {
 #[derive(Debug)]
 struct Line {
     number: u64,
-    /// Made from an event that watchers see anyway.
+    /// Whether watchers skip this line, because it was restored or derived from an event that they receive anyway.
     derived: bool,
     line: v1::LogLine,
 }
@@ -61,11 +63,11 @@ impl Feed {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Appending leaves no half-made state behind.
+        // A panic cannot leave the state inconsistent, so poisoning is ignored.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Appends an event; after the job's end nothing more.
+    /// Appends an event. Events after the job's end are ignored.
     pub fn send(&self, event: Event) {
         let mut state = self.lock();
         if !state.ended {
@@ -76,7 +78,7 @@ impl Feed {
         }
     }
 
-    /// Takes in the lines that an earlier leader stored, before anything else.
+    /// Restores the lines that a previous leader stored. Does nothing if the feed already has lines.
     pub fn restore(&self, lines: Vec<v1::LogLine>) {
         let mut state = self.lock();
         if state.lines.is_empty() {
@@ -102,7 +104,7 @@ impl Feed {
         self.changes.send_replace(newest);
     }
 
-    /// Events and log lines behind `cursor` (0: all), in order, and the cursor behind them.
+    /// Returns the events and log lines after `cursor` (0 for all) in order, and the new cursor.
     pub fn since(&self, cursor: u64) -> (Vec<v1::WatchJobResponse>, u64) {
         let state = self.lock();
         let start = state.events.partition_point(|(number, _)| *number <= cursor);
@@ -110,30 +112,30 @@ impl Feed {
         found.extend(state.passing.values().filter(|(number, _)| *number > cursor).cloned());
         let own = state.lines.iter().filter(|l| l.number > cursor && !l.derived);
         found.extend(own.map(|l| (l.number, Event::Log(l.line.clone()))));
-        // The end is the last word, whatever was said at the same time.
+        // The end event always comes last.
         found.sort_by_key(|(number, event)| (matches!(event, Event::Ended(_)), *number));
         let events = found.into_iter().map(|(_, event)| v1::WatchJobResponse { event: Some(event) }).collect();
         (events, state.newest)
     }
 
-    /// Log lines behind `cursor` (0: all), the cursor behind them, and whether the job has ended.
+    /// Returns the log lines after `cursor` (0 for all), the new cursor, and whether the job has ended.
     pub fn lines_since(&self, cursor: u64) -> (Vec<v1::LogLine>, u64, bool) {
         let state = self.lock();
         let lines = state.lines.iter().filter(|l| l.number > cursor).map(|l| l.line.clone()).collect();
         (lines, state.newest, state.ended)
     }
 
-    /// Whether there is nothing for watchers yet.
+    /// Returns whether the feed has no events yet.
     pub fn is_empty(&self) -> bool {
         self.lock().events.is_empty()
     }
 
-    /// Tells when there is more.
+    /// Subscribes to notifications of new events and lines.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// Where the open phase stands.
+    /// Returns the progress of the current phase.
     pub fn progress(&self) -> Option<v1::JobProgress> {
         let state = self.lock();
         let (phase, began) = state.phase.as_ref()?;
@@ -227,7 +229,8 @@ impl State {
         }
     }
 
-    /// Makes room: the steps of the older half go first, then its trees and epochs, then whatever is oldest.
+    /// Drops lines to free space: first trace lines from the older half, then its debug lines, then the oldest lines of
+    /// any level.
     fn shorten(&mut self) {
         let (before, spare) = (self.lines.len(), KEEP_LINES - KEEP_LINES / 8);
         let newer = self.lines.get(KEEP_LINES / 2).map_or(0, |line| line.number);
@@ -242,12 +245,12 @@ impl State {
         if let Some(first) = self.lines.front_mut()
             && !first.line.text.starts_with("(older lines were dropped")
         {
-            first.line.text = format!("(older lines were dropped: {dropped} for the first time) {}", first.line.text);
+            first.line.text = format!("(older lines were dropped: at least {dropped}) {}", first.line.text);
         }
     }
 }
 
-/// The log line of an event that is not one itself.
+/// Returns the log line that describes an event, if it has one.
 fn derived(event: &Event, before: Option<&v1::StepFinished>) -> Option<v1::LogLine> {
     let line = |level: &str, phase: &str, step: Option<u64>, text: String| {
         Some(v1::LogLine { level: level.to_owned(), phase: phase.to_owned(), step, text, ..Default::default() })
@@ -273,7 +276,7 @@ fn derived(event: &Event, before: Option<&v1::StepFinished>) -> Option<v1::LogLi
     }
 }
 
-/// Level and text of a step's line.
+/// Returns the level and text of a step's log line.
 fn of_step(step: &v1::StepFinished, before: Option<&v1::StepFinished>) -> (&'static str, String) {
     let mut values: BTreeMap<&str, f64> = step.report.iter().map(|(name, value)| (name.as_str(), *value)).collect();
     let round = ROUNDS.into_iter().find_map(|(name, one)| Some((name, one, values.remove(name)?)));
@@ -288,7 +291,7 @@ fn of_step(step: &v1::StepFinished, before: Option<&v1::StepFinished>) -> (&'sta
     ("debug", format!("{what} done{colon}{}", values.join(", ")))
 }
 
-/// `0.693`, `1230`, `4.57e-9`.
+/// Formats a number with three significant digits, such as `0.693`, `1230` or `4.57e-9`.
 fn three_digits(value: f64) -> String {
     let text = format!("{value:.2e}");
     match text.parse::<f64>() {
@@ -297,7 +300,7 @@ fn three_digits(value: f64) -> String {
     }
 }
 
-/// Feeds of all jobs; cheap to clone.
+/// The feeds of all jobs. It is cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Feeds {
     feeds: Arc<Mutex<BTreeMap<JobId, Arc<Feed>>>>,
@@ -305,19 +308,19 @@ pub struct Feeds {
 }
 
 impl Feeds {
-    /// Held while log lines are written, so that an earlier state never replaces a later one.
+    /// Locks the writing of job logs, so that an older version of a log never overwrites a newer one.
     pub async fn storing(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.storing.lock().await
     }
 
-    /// The feed of a job, made when first asked for.
+    /// Returns the feed of a job, creating it on first use.
     pub fn of(&self, job: &JobId) -> Arc<Feed> {
         let mut feeds = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(feed) = feeds.get(job) {
             return Arc::clone(feed);
         }
         let ended: Vec<JobId> = feeds.iter().filter(|(_, feed)| feed.has_ended()).map(|(job, _)| job.clone()).collect();
-        // Ids are in the order of time.
+        // Job ids sort by creation time, so this evicts the oldest feeds.
         for old in ended.iter().take(ended.len().saturating_sub(KEEP_ENDED)) {
             feeds.remove(old);
         }
@@ -326,7 +329,7 @@ impl Feeds {
         feed
     }
 
-    /// All feeds there are.
+    /// Returns all feeds.
     pub fn all(&self) -> Vec<(JobId, Arc<Feed>)> {
         let feeds = self.feeds.lock().unwrap_or_else(PoisonError::into_inner);
         feeds.iter().map(|(job, feed)| (job.clone(), Arc::clone(feed))).collect()

@@ -1,5 +1,5 @@
-//! Whether the coordinator takes work: said as `grpc.health.v1` (the whole and each service), and to the
-//! admin port.
+//! Health checks: reports whether the coordinator accepts work, through `grpc.health.v1` (overall and per service) and
+//! the admin port.
 
 use sheaf_proto::v1::job_service_server::JobServiceServer;
 use sheaf_proto::v1::node_service_server::NodeServiceServer;
@@ -18,7 +18,7 @@ use crate::service::queries::Queries;
 use crate::service::triggers::TriggerDesk;
 use crate::service::workers::Workers;
 
-/// The state, cheap to clone. It starts as not serving.
+/// The serving status, which starts as not serving. It is cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Health {
     reporter: HealthReporter,
@@ -26,7 +26,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// The state and the service that tells it.
+    /// Creates the status and the gRPC service that reports it.
     pub async fn start() -> (Self, HealthServer<impl HealthService>) {
         let (reporter, service) = health_reporter();
         let health = Self { reporter, readiness: Readiness::not_yet("it is starting") };
@@ -34,19 +34,19 @@ impl Health {
         (health, service)
     }
 
-    /// Takes work from now on.
+    /// Marks the coordinator as serving.
     pub async fn serving(&self) {
         self.readiness.ready();
         self.set(ServingStatus::Serving).await;
     }
 
-    /// Takes no work from now on.
+    /// Marks the coordinator as not serving.
     pub async fn not_serving(&self, why: &str) {
         self.readiness.not_ready(why);
         self.set(ServingStatus::NotServing).await;
     }
 
-    /// The same for the admin port.
+    /// Returns the readiness state for the admin port.
     pub fn readiness(&self) -> Readiness {
         self.readiness.clone()
     }

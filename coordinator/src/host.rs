@@ -1,5 +1,7 @@
-//! The mathematics of one stage, on a thread of its own: it has the accepted partials merged, and updates the state when a step
-//! is complete. The event loop never computes.
+//! Stage aggregator: the coordinator's side of a distributed algorithm, on one thread per stage.
+//!
+//! The thread merges the accepted partials and updates the algorithm's state when a step is complete. This keeps
+//! computation out of the event loop.
 
 mod fallback;
 mod merging;
@@ -23,33 +25,33 @@ use crate::context::Context;
 use crate::driver::checkpoint::Due;
 use crate::event_loop::{Input, KeyedPayload, LoopHandle, ReadyStep};
 
-/// What a stage ends with.
+/// The output of a stage.
 #[derive(Debug, Clone)]
 pub enum Product {
-    /// The result of a program, as JSON.
+    /// The result of a distributed algorithm, as JSON.
     Value(serde_json::Value),
-    /// The merged outputs of tasks.
+    /// The merged outputs of one-off tasks.
     Outputs(Vec<u8>),
 }
 
-/// Where a stage starts from.
+/// The point from which a stage starts.
 #[derive(Debug, Clone, Default)]
 pub struct Resume {
-    /// The step that comes next.
+    /// The number of the next step.
     pub step: u64,
-    /// State of a checkpoint; absent: from the start.
+    /// The serialized state from a checkpoint, or `None` to start from the beginning.
     pub state: Option<Vec<u8>>,
-    /// Reports of the steps before.
+    /// The reports of the earlier steps.
     pub reports: Vec<Vec<Report>>,
 }
 
-/// Orders to the stage's thread. Dropping it ends the thread.
+/// A handle to a stage's aggregator thread. The thread ends when the last handle is dropped.
 #[derive(Debug, Clone)]
 pub struct Host {
     orders: mpsc::Sender<HostOrder>,
 }
 
-/// An order to a stage's thread. An [`ExchangeOffer`] describes the cluster for the step that follows.
+/// A command to a stage's aggregator thread. An [`ExchangeOffer`] describes the cluster for the next step.
 pub(crate) enum HostOrder {
     /// The event loop knows the stage, so the first step may be announced.
     Begin(ExchangeOffer),
@@ -64,7 +66,8 @@ pub(crate) enum HostOrder {
 }
 
 impl Host {
-    /// Starts the stage's thread. It is silent until it is told to begin. It encodes its state when a checkpoint is `due`.
+    /// Starts the thread, which waits for [`AggregatorCommand::Begin`]. It serializes its state whenever `schedule`
+    /// makes a checkpoint due.
     pub fn start(
         stage: Stage,
         work: &Work,
@@ -106,7 +109,7 @@ impl Host {
     }
 
     pub(crate) fn send(&self, order: HostOrder) {
-        // A thread that is gone has told the loop why.
+        // If the thread has ended, it has already reported its result to the event loop.
         let _ = self.orders.send(order);
     }
 }
@@ -114,9 +117,9 @@ impl Host {
 struct Thread {
     stage: Stage,
     program: Option<Arc<dyn Program>>,
-    /// The program's state; absent for tasks, which have none.
+    /// The algorithm's state. It is `None` in a stage of one-off tasks.
     state: Option<State>,
-    /// Chapters that were announced.
+    /// The number of broadcast variables announced so far.
     chapters: usize,
     /// The number of completed steps.
     step: u64,
@@ -162,8 +165,10 @@ impl Thread {
         Ok(())
     }
 
-    /// Says that the step may begin: its message, the chapters that are new with it, and its state if that is to be a
-    /// checkpoint. There is a `report` if a step has just been completed.
+    /// Sends the next step to the event loop: its input, any new broadcast variables, and the state if a checkpoint is
+    /// due.
+    ///
+    /// `report` is present if a step has just been completed.
     fn announce(&mut self, offer: ExchangeOffer, report: Option<Vec<Report>>) -> Result<(), Fault> {
         let (mut message, mut chapters, mut state, mut plan) = (Vec::new(), Vec::new(), None, None);
         if let (Some(program), Some(own)) = (self.program.as_deref(), &mut self.state) {
@@ -199,7 +204,7 @@ impl Thread {
         Ok(())
     }
 
-    /// Takes in the total; true when the stage is done.
+    /// Updates the state with the merged result of a step. Returns `true` if the stage is finished.
     fn update(&mut self, offer: ExchangeOffer) -> Result<bool, Fault> {
         let (Some(program), Some(state)) = (self.program.clone(), &mut self.state) else {
             let outputs = match self.merger.take_total()? {

@@ -1,5 +1,6 @@
-//! Log lines of jobs in the store, one JSON object a line below `jobs/ID/`: written while a job runs and
-//! when it ends, read when its feed is gone.
+//! Job log persistence: stores each job's log lines as JSON Lines under `jobs/ID/`.
+//!
+//! The file is written while the job runs and when it ends. It is read when the job's feed is no longer in memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +15,10 @@ use tracing::warn;
 
 use crate::context::Context;
 
-/// Time between two looks for new lines: the most that a lost leader's log lacks.
+/// The interval at which new lines are stored. It bounds the lines lost in a leader failure.
 const EVERY: Duration = Duration::from_secs(2);
 
-/// One line as stored.
+/// A log line as stored.
 #[derive(Debug, Serialize, Deserialize)]
 struct Stored {
     time_ms: u64,
@@ -35,7 +36,7 @@ fn location(context: &Context, job: &JobId) -> String {
     join(&context.base, &format!("jobs/{job}/log.jsonl"))
 }
 
-/// Writes the lines that a job has so far.
+/// Writes all of a job's current log lines to the store.
 pub async fn store(context: &Context, job: &JobId) -> Result<(), Fault> {
     let _guard = context.feeds.storing().await;
     let (lines, _, _) = context.feeds.of(job).lines_since(0);
@@ -48,7 +49,7 @@ pub async fn store(context: &Context, job: &JobId) -> Result<(), Fault> {
     Ok(context.stores.put_atomic(&location(context, job), Bytes::from(text)).await?)
 }
 
-/// Reads the lines of a job; none where none were stored.
+/// Reads a job's stored log lines. Returns an empty list if there is no log file.
 pub async fn load(context: &Context, job: &JobId) -> Result<Vec<v1::LogLine>, Fault> {
     let location = location(context, job);
     if context.stores.size(&location).await?.is_none() {
@@ -66,8 +67,9 @@ pub async fn load(context: &Context, job: &JobId) -> Result<Vec<v1::LogLine>, Fa
         .collect()
 }
 
-/// Gives the feeds of jobs that an earlier leader ran the lines that it stored. A log that cannot be read
-/// is said and left behind: it is no reason not to go on with the job.
+/// Loads the lines that a previous leader stored into the feeds of unfinished jobs.
+///
+/// An unreadable log produces a warning, and does not prevent the job from resuming.
 pub async fn restore(context: &Context, jobs: &[JobId]) {
     for job in jobs {
         let feed = context.feeds.of(job);
@@ -75,12 +77,12 @@ pub async fn restore(context: &Context, jobs: &[JobId]) {
             Ok(lines) => feed.restore(lines),
             Err(fault) => warn!(%job, error = %fault, "the job's earlier log lines cannot be read"),
         }
-        let text = "a coordinator has started and takes the job up".to_owned();
+        let text = "a coordinator has started and is resuming the job".to_owned();
         feed.send(Watch::Log(v1::LogLine { level: "info".to_owned(), text, ..Default::default() }));
     }
 }
 
-/// Stores the lines of all open jobs, when the coordinator ends in good order.
+/// Stores the lines of all unfinished jobs during a graceful shutdown.
 pub async fn flush(context: &Context) {
     for (job, feed) in context.feeds.all() {
         let (lines, _, ended) = feed.lines_since(0);
@@ -90,14 +92,14 @@ pub async fn flush(context: &Context) {
     }
 }
 
-/// Log lines are no reason to stop a job or a coordinator.
+/// Logs a failure to store a job log, which is never fatal.
 fn said(job: &JobId, stored: Result<(), Fault>) {
     if let Err(fault) = stored {
         warn!(%job, error = %fault, "the job's log lines cannot be stored");
     }
 }
 
-/// Stores new lines of all jobs every few seconds, as long as the coordinator leads.
+/// Stores the new lines of all jobs periodically, for as long as the coordinator is the leader.
 pub async fn keep(context: Context) {
     let mut stored: BTreeMap<JobId, u64> = BTreeMap::new();
     let mut ticks = tokio::time::interval(EVERY);
@@ -109,7 +111,7 @@ pub async fn keep(context: Context) {
         for (job, feed) in feeds {
             let (lines, newest, ended) = feed.lines_since(stored.get(&job).copied().unwrap_or(0));
             if ended || lines.is_empty() {
-                // Its end stores all lines; there is nothing to do for a job without new ones.
+                // An ended job has already stored all its lines, and a job without new lines needs no write.
                 continue;
             }
             match store(&context, &job).await {

@@ -1,5 +1,7 @@
-//! The coordinator: services, the event loop around the pure engine, the drivers that take jobs
-//! through their phases, and the durable log. No mathematics other than calls into `sheaf-learn`.
+//! The coordinator: gRPC services, the event loop around the scheduler state machine, the job drivers and the Raft log.
+//!
+//! A driver takes one job through its phases. The coordinator implements no numerical algorithms itself; it calls
+//! `sheaf-learn`.
 
 pub mod accepted;
 mod account;

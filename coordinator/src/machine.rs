@@ -1,5 +1,7 @@
-//! The replicated state behind the log: [`Durable`] as a state machine. Its snapshots are JSON, so that what is added later has
-//! a default in those that lack it; those of log format 2 were postcard, in types that stay here to read them.
+//! The replicated state machine behind the Raft log, which holds the durable state of all jobs.
+//!
+//! Snapshots are JSON, so that fields added later can take defaults when an older snapshot is read. Log format 2 used
+//! postcard; its types remain here to read those snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +11,10 @@ use sheaf_cluster::id::{JobId, Millis, Term};
 
 use crate::consensus::Machine;
 
-/// What a snapshot begins with. One of format 2 begins with numbers, none of which are these.
+/// The prefix of a JSON snapshot. A format 2 snapshot starts with numbers that never encode to these bytes.
 const HEADER: &[u8] = b"sheaf jobs 3\n";
 
-/// [`Durable`] as the log sees it.
+/// Adapts the cluster's durable state to the Raft log.
 #[derive(Debug, Default)]
 pub struct Jobs(pub Durable);
 
@@ -26,7 +28,7 @@ impl Machine for Jobs {
 
     fn snapshot(&self) -> Vec<u8> {
         let mut bytes = HEADER.to_vec();
-        serde_json::to_writer(&mut bytes, &self.0).expect("plain data always serialises");
+        serde_json::to_writer(&mut bytes, &self.0).expect("plain data always serializes");
         bytes
     }
 
@@ -39,7 +41,7 @@ impl Machine for Jobs {
     }
 }
 
-/// The state as log format 2 kept it.
+/// The state in log format 2.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
 struct Durable2 {
@@ -51,7 +53,7 @@ struct Durable2 {
     tokens: BTreeMap<String, UsedToken>,
 }
 
-/// A job as log format 2 kept it: with one checkpoint.
+/// A job in log format 2, which had at most one checkpoint.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
 struct JobRecord2 {
@@ -127,7 +129,7 @@ mod tests {
         ]
     }
 
-    /// The state of the first released program: two jobs had ended, one was running when it was stopped.
+    /// The fixture was written by the first release, with two ended jobs and one that was running at shutdown.
     #[tokio::test]
     async fn the_released_state_opens_and_stays() {
         let (folder, released) =
@@ -135,7 +137,7 @@ mod tests {
         for file in ["log.redb", "anchor"] {
             std::fs::copy(std::path::Path::new(released).join(file), folder.path().join(file)).unwrap();
         }
-        for time in ["as it was", "as it is kept now"] {
+        for time in ["original format", "current format"] {
             let options = ConsensusOptions { dir: folder.path().into(), node_id: 1, rank: 0, snapshot_after: 1000 };
             let log: Consensus<Jobs> = Consensus::open(options).await.unwrap();
             let Durable { jobs, keys, .. } = log.read(|jobs| jobs.0.clone()).await.unwrap();

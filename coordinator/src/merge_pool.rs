@@ -1,4 +1,4 @@
-//! The threads that decode and merge partials, and the bound on the bytes that wait for them.
+//! Thread pool for decoding and merging partials, with backpressure on the bytes that are queued for it.
 
 use std::sync::Arc;
 

@@ -1,5 +1,7 @@
-//! What the coordinator counts, behind one struct with small methods: the event loop, drivers and the log
-//! tell it what happened, the admin port shows it. No job ids: what is about one job is in its account.
+//! Prometheus metrics of the coordinator.
+//!
+//! The event loop, the drivers and the Raft log record events through small methods, and the admin port exports the
+//! result. No metric is labeled by job id; per-job numbers are in the stage timings.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,21 +17,21 @@ use crate::board::Counts;
 use crate::duty::DutyMetrics;
 use crate::service::schema_pool::SchemaMetrics;
 
-/// Why a worker is gone.
+/// Values of the `reason` label for a worker that left.
 const LOSSES: &[&str] = &["stream", "silent", "drained"];
-/// How a job or a query ends.
+/// Values of the `outcome` label for jobs and queries.
 pub(crate) const OUTCOMES: &[&str] = &["succeeded", "failed", "cancelled"];
-/// Why a block is thrown away.
+/// Values of the `reason` label for a rejected block.
 const REFUSALS: &[&str] = &["no_step", "other_step", "other_term", "no_such_block", "repeated", "covered", "not_leased", "other"];
-/// What happens to stages, in the engine's words.
+/// Values of the `what` label: the kinds of scheduling event.
 const NOTES: &[&str] = &["lost", "leaving", "joining", "moved", "doubled", "paced", "retried", "suspected", "other"];
-/// What a worker's time goes into.
+/// The activities for which workers report time.
 const ACTIVITIES: &[&str] = &["read", "compute", "merge"];
-/// What the engine wants done.
+/// Values of the `command` label: the kinds of scheduler command.
 const COMMANDS: &[&str] =
     &["start_job", "stop_job", "open_stage", "compute", "accept", "refuse", "complete_step", "dismiss", "other"];
 
-/// Counters of a coordinator; cheap to clone.
+/// The metrics of a coordinator. It is cheap to clone.
 #[derive(Clone)]
 pub struct Metrics {
     inner: Arc<Inner>,
@@ -44,7 +46,7 @@ struct Inner {
     queued: Count,
     ended: By<Count>,
     queue_wait: Spans,
-    /// When jobs that wait were submitted.
+    /// The submission times of queued jobs.
     submitted: Mutex<BTreeMap<JobId, Millis>>,
     queries: Counts,
     duty: DutyMetrics,
@@ -85,69 +87,69 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// All at zero.
+    /// Registers all metrics.
     pub fn new() -> Self {
         let mut e = Exposition::new("coordinator");
         let seconds = |activity: &'static str, e: &mut Exposition| {
-            let help = "Time that workers reported of their stages, over all of them";
+            let help = "Time that workers reported for this activity, summed over all workers";
             (activity, e.seconds(&format!("worker_{activity}_seconds"), help))
         };
         let worker_seconds = ACTIVITIES.iter().map(|activity| seconds(activity, &mut e)).collect();
         let inner = Inner {
-            workers: e.levels("workers", "Workers that are there", "state", &["active", "draining"]),
-            joined: e.count("workers_joined", "Workers that joined"),
-            left: e.counts("workers_left", "Workers that are gone: streams that broke, silence, drained", "reason", LOSSES),
-            jobs: e.levels("jobs", "Jobs that have not ended", "state", &["queued", "running"]),
-            queued: e.count("jobs_queued", "Jobs that were queued, those of earlier leaders among them"),
-            ended: e.counts("jobs_ended", "Jobs that ended", "outcome", OUTCOMES),
+            workers: e.levels("workers", "Number of connected workers", "state", &["active", "draining"]),
+            joined: e.count("workers_joined", "Number of workers that have joined"),
+            left: e.counts("workers_left", "Number of workers that left because of a broken stream, a heartbeat timeout or a drain", "reason", LOSSES),
+            jobs: e.levels("jobs", "Number of queued and running jobs", "state", &["queued", "running"]),
+            queued: e.count("jobs_queued", "Number of jobs added to the queue, including those recovered from a previous leader"),
+            ended: e.counts("jobs_ended", "Number of jobs that have ended", "outcome", OUTCOMES),
             queue_wait: e.spans("job_queue_wait_seconds", "Time from a job's submission to its start"),
             submitted: Mutex::default(),
             queries: Counts::new(&mut e),
             duty: DutyMetrics::new(&mut e),
             schemas: SchemaMetrics::new(&mut e),
-            events: e.count("engine_events", "Events that the engine handled"),
-            decision: e.spans("engine_decision_seconds", "Time of the engine for one event"),
-            commands: e.counts("engine_commands", "What the engine wanted done", "command", COMMANDS),
-            accepted: e.count("blocks_accepted", "Blocks of partials that were taken in"),
-            refused: e.counts("blocks_refused", "Blocks of partials that were thrown away", "reason", REFUSALS),
+            events: e.count("engine_events", "Number of events handled by the scheduler state machine"),
+            decision: e.spans("engine_decision_seconds", "Time that the scheduler state machine takes to handle one event"),
+            commands: e.counts("engine_commands", "Number of commands issued by the scheduler state machine", "command", COMMANDS),
+            accepted: e.count("blocks_accepted", "Number of accepted blocks of partial results"),
+            refused: e.counts("blocks_refused", "Number of rejected blocks of partial results", "reason", REFUSALS),
             notes: e.counts(
                 "stage_notes",
-                "What happened to stages: losses, joins, second leases, retries, suspects",
+                "Number of scheduling events, such as worker losses, joins, speculative leases, retries and suspected poison shards",
                 "what",
                 NOTES,
             ),
-            speculative: e.count("speculative_leases", "Shards of stragglers that were leased a second time"),
-            shards: e.count("shards_computed", "Shards in accepted blocks, over all steps"),
-            rows: e.count("rows_computed", "Rows that workers went through, over all steps"),
+            speculative: e.count("speculative_leases", "Number of shards of slow workers that were also assigned to another worker"),
+            shards: e.count("shards_computed", "Number of shards in accepted blocks, summed over all steps"),
+            rows: e.count("rows_computed", "Number of rows processed by workers, summed over all steps"),
             worker_seconds,
-            shard_failures: e.counts("shard_failures", "Shards that workers could not compute", "again", &["yes", "no"]),
-            steps: e.count("steps", "Steps that were completed"),
-            step: e.spans("step_seconds", "Time of a step, from its message to the next one's"),
-            step_overhead: e.spans("step_overhead_seconds", "Time of a step beside the work of its busiest worker"),
-            block_bytes: e.count("block_bytes_received", "Bytes of blocks from workers"),
+            shard_failures: e.counts("shard_failures", "Number of shards that failed on a worker", "again", &["yes", "no"]),
+            steps: e.count("steps", "Number of completed steps"),
+            step: e.spans("step_seconds", "Step duration, from when its input is ready until the next step's input is ready"),
+            step_overhead: e.spans("step_overhead_seconds", "Step duration minus the busy time of the busiest worker"),
+            block_bytes: e.count("block_bytes_received", "Bytes of partial results received from workers"),
             partitions: e.count("partitions_reduced", "Partitions of reduce-scatter steps whose results were accepted"),
             aborted_exchanges: e.count("reduce_scatter_aborts", "Reduce-scatter steps that failed and were computed again"),
-            message_bytes: e.count("message_bytes_sent", "Bytes of step messages to workers"),
-            chapter_bytes: e.count("chapter_bytes_sent", "Bytes of chapters to workers: what stays as it is for all later steps"),
-            document_bytes: e.count("document_bytes_sent", "Bytes of work documents to workers"),
-            log_writes: e.count("log_writes", "Synced writes of the durable log"),
-            log_write: e.spans("log_write_seconds", "Time of a write of the durable log with its sync"),
-            log_index: e.level("log_last_index", "Number of the last entry of the durable log"),
-            term: e.level("term", "Term of the leader"),
-            checkpoints: e.count("checkpoints", "Checkpoints of training states that were committed"),
-            checkpoint_bytes: e.count("checkpoint_bytes", "Bytes of those states"),
+            message_bytes: e.count("message_bytes_sent", "Bytes of step inputs sent to workers"),
+            chapter_bytes: e.count("chapter_bytes_sent", "Bytes of broadcast variables sent to workers"),
+            document_bytes: e.count("document_bytes_sent", "Bytes of stage specifications and other documents sent to workers"),
+            log_writes: e.count("log_writes", "Number of synced writes to the Raft log"),
+            log_write: e.spans("log_write_seconds", "Duration of a write to the Raft log, including the sync"),
+            log_index: e.level("log_last_index", "Index of the last entry in the Raft log"),
+            term: e.level("term", "Raft term of the leader"),
+            checkpoints: e.count("checkpoints", "Number of committed training checkpoints"),
+            checkpoint_bytes: e.count("checkpoint_bytes", "Bytes of committed training checkpoints"),
             checkpoint: e.spans("checkpoint_seconds", "Time to store and commit a checkpoint"),
             exposition: e,
         };
         Self { inner: Arc::new(inner) }
     }
 
-    /// Everything in the OpenMetrics text format.
+    /// Renders all metrics in the OpenMetrics text format.
     pub fn text(&self) -> Result<String, String> {
         self.inner.exposition.text()
     }
 
-    /// What is counted of triggers, alerts and models at work.
+    /// Returns the metrics of triggers, alerts and monitored models.
     pub fn duty(&self) -> &DutyMetrics {
         &self.inner.duty
     }
@@ -157,12 +159,12 @@ impl Metrics {
         self.inner.schemas.clone()
     }
 
-    /// What is counted of queries.
+    /// Returns the metrics of SQL queries.
     pub fn queries(&self) -> Counts {
         self.inner.queries.clone()
     }
 
-    /// The engine handled an event in this time, and wants this done.
+    /// Records how long the scheduler took to handle an event, and the commands that it issued.
     pub fn decided(&self, took: Duration, commands: &[Command]) {
         self.inner.events.inc();
         self.inner.decision.observe(took);
@@ -171,7 +173,7 @@ impl Metrics {
         }
     }
 
-    /// Looks at an event before the engine takes it.
+    /// Records an event before the scheduler handles it.
     pub fn event(&self, event: &Event) {
         match event {
             Event::WorkerJoined { .. } => drop(self.inner.joined.inc()),
@@ -183,30 +185,30 @@ impl Metrics {
         }
     }
 
-    /// A queued job starts.
+    /// Records the start of a queued job.
     pub fn job_started(&self, job: &JobId, now: Millis) {
         if let Some(submitted) = self.submitted().remove(job) {
             self.inner.queue_wait.observe(Duration::from_millis(now.since(submitted).0));
         }
     }
 
-    /// A job ended as `succeeded`, `failed` or `cancelled`.
+    /// Records that a job ended as `succeeded`, `failed` or `cancelled`.
     pub fn job_ended(&self, job: &JobId, outcome: &str) {
         self.submitted().remove(job);
         self.inner.ended.of(outcome).inc();
     }
 
-    /// A worker is gone: its `stream` broke, it was `silent`, or it was `drained`.
+    /// Records that a worker left. `reason` is `stream` (broken stream), `silent` (heartbeat timeout) or `drained`.
     pub fn worker_left(&self, reason: &str) {
         self.inner.left.of(reason).inc();
     }
 
-    /// Blocks of so many bytes came.
+    /// Records the size of a received block.
     pub fn received(&self, bytes: u64) {
         self.inner.block_bytes.inc_by(bytes);
     }
 
-    /// A block was taken in.
+    /// Records an accepted block.
     pub fn accepted(&self, shards: u64) {
         self.inner.accepted.inc();
         self.inner.shards.inc_by(shards);
@@ -222,17 +224,17 @@ impl Metrics {
         self.inner.aborted_exchanges.inc();
     }
 
-    /// Blocks taken in so far.
+    /// Returns the number of blocks accepted so far.
     pub fn accepted_blocks(&self) -> u64 {
         self.inner.accepted.get()
     }
 
-    /// A block was thrown away, for this reason in the engine's words.
+    /// Records a rejected block. `reason` is the scheduler's message.
     pub fn refused(&self, reason: &str) {
         self.inner.refused.of(refusal(reason)).inc();
     }
 
-    /// Something happened to a stage, and to so many shards of it.
+    /// Records a scheduling event and the number of shards that it affects.
     pub fn note(&self, what: &str, shards: u64) {
         self.inner.notes.of(what).inc();
         if what == "doubled" {
@@ -240,12 +242,12 @@ impl Metrics {
         }
     }
 
-    /// A worker could not compute a shard.
+    /// Records that a shard failed on a worker.
     pub fn shard_failed(&self, retry: bool) {
         self.inner.shard_failures.of(if retry { "yes" } else { "no" }).inc();
     }
 
-    /// A worker reported its time.
+    /// Records the times that a worker reported.
     pub fn spent(&self, spent: &v1::Spent) {
         let spans = [("read", spent.read_ns), ("compute", spent.compute_ns), ("merge", spent.merge_ns)];
         for (activity, ns) in spans {
@@ -256,42 +258,42 @@ impl Metrics {
         self.inner.rows.inc_by(spent.rows);
     }
 
-    /// A step is over.
+    /// Records a completed step.
     pub fn step(&self, step: &StepTotals) {
         self.inner.steps.inc();
         self.inner.step.observe(step.wall());
         self.inner.step_overhead.observe(step.beside_compute());
     }
 
-    /// Chapters went to a worker.
+    /// Records broadcast variables sent to a worker.
     pub fn chapters_sent(&self, bytes: usize) {
         self.inner.chapter_bytes.inc_by(bytes as u64);
     }
 
-    /// A step's message went to a worker.
+    /// Records a step input sent to a worker.
     pub fn message_sent(&self, bytes: usize) {
         self.inner.message_bytes.inc_by(bytes as u64);
     }
 
-    /// A document went to a worker.
+    /// Records a document sent to a worker.
     pub fn document_sent(&self, bytes: usize) {
         self.inner.document_bytes.inc_by(bytes as u64);
     }
 
-    /// The log wrote and synced.
+    /// Records a synced write to the Raft log.
     pub fn log_written(&self, took: Duration) {
         self.inner.log_writes.inc();
         self.inner.log_write.observe(took);
     }
 
-    /// A checkpoint is committed.
+    /// Records a committed checkpoint.
     pub fn checkpoint(&self, bytes: usize, took: Duration) {
         self.inner.checkpoints.inc();
         self.inner.checkpoint_bytes.inc_by(bytes as u64);
         self.inner.checkpoint.observe(took);
     }
 
-    /// Sets what is as it is: who is there and what waits.
+    /// Refreshes the gauges of workers, jobs and the Raft term from the scheduler's state.
     pub fn observe(&self, engine: &Engine) {
         let workers = engine.workers();
         let draining = workers.iter().filter(|worker| worker.draining).count();
@@ -303,13 +305,13 @@ impl Metrics {
         self.inner.term.set(engine.term().0 as i64);
     }
 
-    /// The log's last entry.
+    /// Sets the index of the last entry in the Raft log.
     pub fn log_index(&self, index: u64) {
         self.inner.log_index.set(index as i64);
     }
 
     fn submitted(&self) -> std::sync::MutexGuard<'_, BTreeMap<JobId, Millis>> {
-        // Entries are whole whatever a panicking thread was doing.
+        // A panic cannot leave the map inconsistent, so poisoning is ignored.
         self.inner.submitted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -329,7 +331,7 @@ fn command_name(command: &Command) -> &'static str {
     }
 }
 
-/// The engine says why in words for people; their beginnings are these.
+/// Maps the scheduler's rejection message to a label value, by matching its prefix.
 fn refusal(reason: &str) -> &'static str {
     const WORDS: [(&str, &str); 7] = [
         ("no step", "no_step"),

@@ -1,4 +1,4 @@
-//! A coordinator from options to a listening server.
+//! Coordinator server: startup, wiring of the gRPC services, and shutdown.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -53,54 +53,55 @@ use crate::service::schema_pool::SchemaPool;
 use crate::service::triggers::TriggerDesk;
 use crate::{driver, joblog, service};
 
-/// Largest message to the node service.
+/// The maximum size of a request to the node service.
 const MAX_NODE_MESSAGE_BYTES: usize = 16 << 10;
 
-/// How a coordinator runs.
+/// The configuration of a coordinator.
 #[derive(Debug, Clone)]
 pub struct CoordinatorOptions {
-    /// Where it listens. Addresses other than loopback need [`Trust::Tls`].
+    /// The address to listen on. Addresses other than loopback require TLS.
     pub listen: SocketAddr,
-    /// Folder of the durable log.
+    /// The directory of the Raft log.
     pub state: PathBuf,
-    /// The folder ends with the process, so that the log need not be synced.
+    /// Whether the state directory is discarded when the process exits, so that the log need not be synced.
     pub state_is_scratch: bool,
-    /// Location of the store: registry, documents, job areas.
+    /// The location of the store, which holds the model registry, documents and job directories.
     pub store: String,
     /// Object stores that jobs may read; must cover `store`.
     pub stores: StoreOptions,
-    /// By what it and its callers trust each other.
+    /// The authentication between the coordinator and its clients.
     pub trust: Trust,
-    /// How nodes get their certificates here; needs TLS. Absent: they do not.
+    /// The settings for issuing node certificates, which requires TLS. `None` disables enrollment.
     pub enrolling: Option<Enrolling>,
-    /// Silence after which a worker is lost.
+    /// The time without a heartbeat after which a worker is considered lost.
     pub worker_timeout: Duration,
-    /// Jobs that run at the same time.
+    /// The maximum number of concurrently running jobs.
     pub running_jobs: usize,
-    /// Whether late workers get help and slow ones less to do.
+    /// Enables speculative execution: rerun a slow worker's shards on idle workers, and assign it fewer shards.
     pub speculation: bool,
     /// When workers exchange partials among themselves.
     pub reduce_scatter: ReduceScatterMode,
-    /// Shares of namespaces in the running jobs, relative to each other; 1 for those that are not named.
+    /// The relative fair-share weights of namespaces. The default weight is 1.
     pub namespace_weights: BTreeMap<String, u32>,
-    /// Jobs of a namespace that run at the same time; no limit of its own for those that are not named.
+    /// The maximum number of concurrently running jobs per namespace. Unlisted namespaces have no limit of their own.
     pub namespace_limits: BTreeMap<String, usize>,
-    /// Where metrics and readiness are shown, on loopback; absent: nowhere.
+    /// The loopback address of the admin port, which serves metrics and readiness. `None` disables it.
     pub admin: Option<SocketAddr>,
-    /// Time between checkpoints: what a lost coordinator costs at most, or one step if that takes longer.
+    /// The time between checkpoints. A coordinator failure loses at most this much work, or one step if that takes
+    /// longer.
     pub checkpoint_every: Duration,
-    /// Triggers, alerts and cleaning.
+    /// The options for triggers, alerts and garbage collection.
     pub duty: DutyOptions,
 }
 
-/// Time that streams and calls get to end when the coordinator stops.
+/// The grace period for streams and calls to finish during shutdown.
 const GRACE: Duration = Duration::from_secs(2);
 
 /// A running coordinator.
 pub struct Coordinator {
-    /// Where it listens.
+    /// The address that the coordinator listens on.
     pub address: SocketAddr,
-    /// Where it shows metrics and readiness, if it does.
+    /// The address of the admin port, if it is enabled.
     pub admin: Option<SocketAddr>,
     health: Health,
     _admin: Option<Admin>,
@@ -114,13 +115,13 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// Recovers the log, starts leading and listens.
+    /// Recovers the Raft log, becomes the leader and starts listening.
     pub async fn start(options: CoordinatorOptions) -> anyhow::Result<Self> {
         check_listen(options.listen, &options.trust)?;
         options.admin.map(check_address).transpose()?;
         let (door, tls) = match &options.trust {
             Trust::Secret(_) if options.enrolling.is_some() => {
-                anyhow::bail!("--pki needs TLS: give --tls-cert, --tls-key and --tls-ca as well");
+                anyhow::bail!("--pki requires TLS; also pass --tls-cert, --tls-key and --tls-ca");
             }
             Trust::Secret(secret) => (Door::secret(secret), None),
             Trust::Tls(files) => (Door::Certificate, Some(ServerTls::open(files.clone(), Role::Coordinator)?)),
@@ -170,7 +171,8 @@ impl Coordinator {
         let nodes = Nodes::new(context.clone(), options.enrolling.as_ref())?;
         let listener = TcpListener::bind(options.listen).await.with_context(|| format!("listen on {}", options.listen))?;
         let address = listener.local_addr()?;
-        // Not as others propose: who only starts says what is wrong.
+        // Propose directly rather than through the context, which would hang on a stopped log. Startup must report the
+        // error.
         context.log.propose(Entry::LeaderStarted { now: now() }).await.context("write to the durable log")?;
         let triggers = Arc::new(Triggers::new(context.clone(), options.duty.clone()));
         let running = lead(&context, &options, Arc::clone(&triggers), feeds, inbox).await?;
@@ -189,7 +191,7 @@ impl Coordinator {
         let serving = serve(context.clone(), services, door, accept(listener, tls), states, stopped, running);
         let server = tokio::spawn(async move {
             if let Err(reason) = serving.await {
-                error!(reason, "the coordinator cannot go on");
+                error!(reason, "the coordinator has failed");
                 fail.send_replace(Some(reason));
             }
         });
@@ -214,8 +216,10 @@ impl Coordinator {
         self.schema_pool.expect_workers(count);
     }
 
-    /// Resolves with the reason when the coordinator cannot go on by itself, as with a full disk under its
-    /// log. The process should then end with 70, so that its supervisor starts it again.
+    /// Returns a future that resolves with the reason if the coordinator fails, for example because the log's disk is
+    /// full.
+    ///
+    /// The process should then exit with code 70, so that its supervisor restarts it.
     pub fn failed(&self) -> impl Future<Output = String> + Send + use<> {
         let mut failure = self.failure.clone();
         async move {
@@ -226,17 +230,19 @@ impl Coordinator {
         }
     }
 
-    /// Tells how many blocks of partials were taken in so far: whether anything gets done.
+    /// Returns a function that reports the number of accepted blocks, which shows whether work is progressing.
     pub fn progress(&self) -> impl Fn() -> u64 + Send + Sync + use<> {
         let metrics = self.context.metrics.clone();
         move || metrics.accepted_blocks()
     }
 
-    /// Ends the server and closes the log. Nothing new is taken, watchers and workers see their streams
-    /// end; jobs stay as the log has them and go on at the next start.
+    /// Stops the server and closes the log.
+    ///
+    /// New requests are rejected, and the streams of watchers and workers end. Unfinished jobs remain in the log and
+    /// resume at the next start.
     pub async fn stop(self) -> anyhow::Result<()> {
         self.health.not_serving("it is stopping").await;
-        // The server may have ended by itself; then it has said why.
+        // The server may already have stopped and logged the reason.
         let _ = self.stop.send(());
         for task in &self.tasks {
             task.abort();
@@ -248,7 +254,7 @@ impl Coordinator {
     }
 }
 
-/// Starts the loop and the drivers, and hands them the jobs that the log holds.
+/// Starts the event loop, the drivers and the background tasks, and requeues the unfinished jobs in the log.
 async fn lead(
     context: &Context,
     options: &CoordinatorOptions,
@@ -299,7 +305,7 @@ async fn lead(
     Ok([event_loop, drivers])
 }
 
-/// Serves until it is told to stop, or until the coordinator cannot go on: then the error says why.
+/// Serves requests until it is stopped, or returns the reason why the coordinator failed.
 async fn serve(
     context: Context,
     (nodes, triggers, schema_pool): (Nodes, TriggerDesk, Arc<SchemaPool>),
@@ -322,7 +328,7 @@ async fn serve(
     let jobs = JobServiceServer::new(service::jobs::Jobs::new(context))
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    // Strangers may call it: tokens and signing requests are small.
+    // Unauthenticated clients can call this service, and tokens and signing requests are small.
     let nodes = NodeServiceServer::new(nodes).max_decoding_message_size(MAX_NODE_MESSAGE_BYTES);
     let server = connect::server()
         .layer(GuardLayer::new(door))
@@ -336,9 +342,9 @@ async fn serve(
         .serve_with_incoming_shutdown(connections, closing.clone().cancelled_owned());
     let mut server = std::pin::pin!(server);
     let why = tokio::select! {
-        // What follows from being told to stop is not to be taken for a failure.
+        // Check the stop signal first, so that the effects of a requested shutdown are not reported as failures.
         biased;
-        // Either word or a dropped sender means stop.
+        // Both a message and a dropped sender mean stop.
         _ = stopped => Ok("it is stopping"),
         reason = fatal => Err(format!("the durable log stopped: {reason}")),
         _ = &mut event_loop => Err("the event loop ended".to_owned()),
@@ -349,18 +355,18 @@ async fn serve(
     };
     health.not_serving(why.as_deref().unwrap_or_else(String::as_str)).await;
     closing.cancel();
-    // Gone before anybody hears of it: the end of the process would look to them like faults of the store.
+    // Stop the drivers and the event loop first. Otherwise they would mistake the process's exit for store errors.
     for task in [drivers, event_loop] {
         task.abort();
         if !task.is_finished() {
-            // Aborted, as it should be.
+            // The expected result is a cancellation error.
             let _ = task.await;
         }
     }
     match tokio::time::timeout(GRACE, server).await {
         Ok(Err(error)) => error!(%error, "the server ended"),
         Ok(Ok(())) => {}
-        Err(_) => debug!("calls that did not end in time were cut"),
+        Err(_) => debug!("aborted calls that did not finish within the grace period"),
     }
     why.map(drop)
 }

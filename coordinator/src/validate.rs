@@ -1,5 +1,6 @@
-//! The whole job is checked against the data before anything runs: a job with an error costs its user
-//! a second, not an hour. All errors are found at once.
+//! Job validation: checks the whole job against the data before anything runs, so that mistakes fail fast.
+//!
+//! As many errors as possible are reported together.
 
 pub mod baseline;
 mod evaluation;
@@ -31,66 +32,66 @@ use sheaf_score::watcher::Watcher;
 
 use crate::context::{Context, Estimate};
 
-/// What planning may look into.
+/// The stores that validation may read.
 #[derive(Clone, Copy)]
 pub struct Sources<'a> {
     /// Object stores that jobs may read.
     pub stores: &'a Stores,
-    /// Models.
+    /// The model registry.
     pub registry: &'a Registry,
-    /// Documents of the store.
+    /// The content-addressed documents in the store.
     pub documents: &'a Documents,
 }
 
-/// What an order was found to be.
+/// The result of validating a job request.
 #[derive(Debug)]
 pub struct Checked {
-    /// Fingerprint of the data.
+    /// The fingerprint of the data.
     pub data: String,
-    /// What the order will take, without what the cluster has.
+    /// The estimated size of the job. The fields about the cluster are not filled in.
     pub estimate: Estimate,
-    /// The existing model that the job names.
+    /// The existing model that the job refers to.
     pub existing: Option<Existing>,
-    /// The model that its training goes on from.
+    /// The model that training continues from.
     pub earlier: Option<ModelId>,
-    /// Fingerprint of the rows that its `predict` section scores.
+    /// The fingerprint of the rows that the `predict` section scores.
     pub scored: Option<String>,
 }
 
-/// Models that a job names, as they were resolved before: they stay the ones.
+/// Models that were resolved for an earlier attempt of the job. A retry uses the same versions.
 #[derive(Debug, Default)]
 pub struct Known {
     /// The existing model.
     pub existing: Option<Existing>,
-    /// The model that training goes on from.
+    /// The model that training continues from.
     pub earlier: Option<ModelId>,
 }
 
-/// What `sheaf plan` shows.
+/// The plan of a job, as shown by `sheaf plan`.
 #[derive(Debug, Serialize)]
 pub struct Plan {
     /// Phases in order.
     pub phases: Vec<String>,
     /// Logical plan of the prepare SQL.
     pub sql: String,
-    /// Every prepared column, its role and why it is used or not.
+    /// Every prepared column, with its role and the reason why it is or is not used.
     pub columns: Vec<ColumnUse>,
     /// Rows before filters.
     pub rows: u64,
     /// Load units (row groups).
     pub units: u32,
-    /// Canonical shards, as far as they are known before filters are counted.
+    /// The number of canonical shards, as far as it is known before filters are applied.
     pub shards: u32,
     /// Estimate of the encoded training data in all workers, bytes.
     pub memory_bytes: u64,
     /// Fingerprint of the pinned data.
     pub data: String,
-    /// Things to look at.
+    /// Warnings from planning.
     pub warnings: Vec<String>,
-    /// The existing model that the job names.
+    /// The existing model that the job refers to.
     #[serde(skip)]
     pub existing: Option<Existing>,
-    /// The model that training goes on from.
+    /// The model that training continues from.
     #[serde(skip)]
     pub earlier: Option<ModelId>,
     /// Fingerprint of the rows that the `predict` section scores.
@@ -107,7 +108,7 @@ pub struct Plan {
     pub scored_schema: Option<SchemaRef>,
 }
 
-/// Checks an order; the errors name their places in the job file. A model that was resolved before stays the one.
+/// Validates a job request. Errors carry their paths in the job file. Models in `pinned` are not resolved again.
 pub async fn validate(context: &Context, order: &Order, known: Known, now_ns: i64) -> Result<Checked, Fault> {
     match order {
         Order::Run { job } => {
@@ -125,7 +126,7 @@ pub async fn validate(context: &Context, order: &Order, known: Known, now_ns: i6
     }
 }
 
-/// Plans a job and checks all of it.
+/// Plans and validates a job.
 pub async fn plan_job(sources: &Sources<'_>, job: &Job, now_ns: i64) -> Result<Plan, Fault> {
     plan_known(sources, job, Known::default(), now_ns).await
 }
@@ -176,10 +177,10 @@ async fn plan_training(sources: &Sources<'_>, job: &Job, now_ns: i64) -> Result<
     Ok(Plan { planned: Some(planned), ..plan })
 }
 
-/// What is wrong with the checks, those of other tables too.
+/// Returns the errors in the job's checks, including checks on other tables.
 async fn check_errors(stores: &Stores, job: &Job, planned: &Planned, now_ns: i64) -> Result<Vec<JobError>, Fault> {
     let mut errors = Vec::new();
-    // Any date will do to see whether the question can be asked.
+    // Any dates are sufficient to test whether the check can be planned.
     let known = checks::Known { prepared: &planned.schema, dates: &[now_ns, 0] };
     for group in checks::groups(job) {
         let place = group.place();
@@ -188,7 +189,7 @@ async fn check_errors(stores: &Stores, job: &Job, planned: &Planned, now_ns: i64
             rows => match rows.job(job, &place, known) {
                 Ok(own) => match plan(&own, stores, now_ns).await {
                     Ok(planned) => planned.schema,
-                    // It points into a job that the user did not write.
+                    // The error's path refers to a generated job, so replace it with the path of the check.
                     Err(DataError::Job(error)) => {
                         errors.push(JobError { path: place, ..error });
                         continue;
@@ -206,7 +207,7 @@ async fn check_errors(stores: &Stores, job: &Job, planned: &Planned, now_ns: i64
     Ok(errors)
 }
 
-/// What is wrong about a job now that its features are known.
+/// Returns an error that can be detected only once the features are known.
 fn unfit(job: &Job, fitting: &Fitting) -> Option<JobError> {
     let details = job.predict.as_ref().map(|section| &section.details);
     let refused = fitting.refused_by_learner(job).or_else(|| details?.too_wide(fitting.outline().features.len()));
@@ -224,17 +225,17 @@ fn reject_sparse_contributions(job: &Job, fitting: &Fitting) -> Option<JobError>
     })
 }
 
-/// What is published in a format that cannot hold it.
+/// Returns an error if the model cannot be exported in the requested format.
 fn not_exported(job: &Job, fitting: &Fitting) -> Option<JobError> {
     job.publish.as_ref().filter(|publish| !publish.export.is_empty())?;
     if job.train.as_ref().is_some_and(|train| task_of(train) == Task::Cluster) {
-        let error = JobError::at("publish.export", "clusters have no form in ONNX");
-        return Some(error.hint("leave `export` out: `sheaf predict` scores rows by them"));
+        let error = JobError::at("publish.export", "clustering models cannot be exported to ONNX");
+        return Some(error.hint("remove `export`, and use `sheaf predict` to assign rows to clusters"));
     }
     let features = fitting.outline().features;
     let hashed = features.iter().find(|feature| feature.kind.is_sparse())?;
-    let message = format!("feature `{}` has sparse slots, which ONNX models here do not read", hashed.name);
-    Some(JobError::at("publish.export", message).hint("encode its columns by one_hot, or leave `export` out"))
+    let message = format!("feature `{}` is sparse, and ONNX export does not support sparse features", hashed.name);
+    Some(JobError::at("publish.export", message).hint("encode its columns with one_hot, or remove `export`"))
 }
 
 fn describe(job: &Job, planned: &Planned, columns: Vec<ColumnUse>, scored: Option<Planned>) -> Plan {
@@ -285,19 +286,19 @@ fn describe(job: &Job, planned: &Planned, columns: Vec<ColumnUse>, scored: Optio
     }
 }
 
-/// Errors that need no data: parameters, metrics, limits.
+/// Returns the errors that can be found without data: in parameters, metrics and thresholds.
 fn static_errors(job: &Job) -> Vec<JobError> {
     let mut errors = Vec::new();
     let Some(train) = &job.train else {
         if job.predict.is_some() {
-            let error = JobError::at("predict", "`predict` without a model");
+            let error = JobError::at("predict", "`predict` requires a model");
             errors.push(error.hint("add `train`, or name an existing model: `model: NAME@latest`"));
         }
         if job.publish.is_some() {
             errors.push(JobError::at("publish", "publishing fitted features without `train` is not supported yet"));
         }
         if job.folds().is_some() {
-            errors.push(JobError::at("split.folds", "folds test what is trained, and there is no `train`"));
+            errors.push(JobError::at("split.folds", "`folds` requires a `train` section to cross-validate"));
         }
         return errors;
     };
@@ -306,7 +307,7 @@ fn static_errors(job: &Job) -> Vec<JobError> {
         return errors;
     }
     if job.columns.target.is_none() && registry::learner(&train.algorithm).is_ok_and(|learner| learner.needs_target()) {
-        let hint = "say which column is learnt: `columns: {target: NAME}`";
+        let hint = "set the target column: `columns: {target: NAME}`";
         errors.push(JobError::at("columns.target", format!("`{}` needs a target", train.algorithm)).hint(hint));
     }
     errors.extend(job.predict.as_ref().and_then(|section| section.details.refused_after(train)));
@@ -316,52 +317,53 @@ fn static_errors(job: &Job) -> Vec<JobError> {
     errors.extend(folds_without_use(job, train));
     errors.extend(nothing_to_measure_by(job, train));
     for limit in job.evaluate.limits.iter().filter(|limit| job.split.is_none() && limit.segment != "train") {
-        let message = format!("there is no {} segment: the job has no `split`", limit.segment);
+        let message = format!("there is no {} split, because the job has no `split`", limit.segment);
         let error = JobError::at(place_of(limit), message);
         errors.push(error.hint("add `split: {by: random, test: 0.2}`"));
     }
     errors
 }
 
-/// The parameter that ends training by what validation rows say.
+/// The name of the parameter that enables early stopping on the validation split.
 pub const EARLY_STOPPING: &str = "early_stopping";
 
-/// Whether training ends when validation rows say so.
+/// Returns whether early stopping is enabled.
 pub fn stops_early(train: &Train) -> bool {
     train.params.get(EARLY_STOPPING).is_some_and(|v| !v.is_null() && *v != serde_json::Value::Bool(false))
 }
 
-/// What folds cannot test: nothing that is measured, or a model that has seen their rows.
+/// Returns an error if cross-validation is not possible: there is no target, or a warm-start model has already seen the
+/// rows.
 fn folds_without_use(job: &Job, train: &Train) -> Option<JobError> {
     job.folds()?;
     let task = task_of(train);
     if job.columns.target.is_none() && task != Task::Cluster {
-        let error = JobError::at("split.folds", "there is no target to measure the folds by");
-        return Some(error.hint("name a column of two classes in `columns.target`, or remove `folds`"));
+        let error = JobError::at("split.folds", "cross-validation requires a target to evaluate the folds");
+        return Some(error.hint("set `columns.target` to a binary column, or remove `folds`"));
     }
-    let error = || JobError::at("train.warm_start", "an earlier model has seen the rows of the folds");
-    job.warm_start().map(|_| error().hint("test it on rows of their own: `split: {test: 0.2}`"))
+    let error = || JobError::at("train.warm_start", "`warm_start` cannot be combined with `folds`, because the earlier model may have been trained on the held-out rows");
+    job.warm_start().map(|_| error().hint("use a test split instead: `split: {test: 0.2}`"))
 }
 
-/// Early stopping looks at validation rows: there must be some, of the split or of folds.
+/// Returns an error if early stopping is enabled without a validation split or folds.
 fn no_validation(job: &Job, train: &Train) -> Option<JobError> {
     let asked = stops_early(train);
     let there = job.folds().is_some() || job.split.as_ref().is_some_and(Split::has_validation);
-    let error = || JobError::at("train.early_stopping", "there is no validation segment to stop by");
+    let error = || JobError::at("train.early_stopping", "early stopping requires a validation split");
     (asked && !there).then(|| error().hint("add one: `split: {by: random, validation: 0.1, test: 0.2}`"))
 }
 
-/// A learner without a target can be measured only where there is one all the same.
+/// Returns an error if an anomaly detector is to be evaluated or tuned without a target.
 fn nothing_to_measure_by(job: &Job, train: &Train) -> Option<JobError> {
     let free = task_of(train) == Task::Anomaly;
     let wanted = Evaluate { segments: Vec::new(), ..job.evaluate.clone() };
     let asked = free && (wanted != Evaluate::default() || job.tune.is_some());
-    let error = || JobError::at("evaluate", "there is no target to measure the scores by");
-    let hint = "name a column of two classes in `columns.target`, which is never learnt, or remove `evaluate`";
+    let error = || JobError::at("evaluate", "evaluating anomaly scores requires a target");
+    let hint = "set `columns.target` to a binary column, which is used only for evaluation, or remove `evaluate`";
     (asked && job.columns.target.is_none()).then(|| error().hint(hint))
 }
 
-/// Metrics that the task does not have.
+/// Returns errors for metrics that the task does not support, and for invalid split names.
 fn metric_errors(job: &Job, task: Task) -> Vec<JobError> {
     let mut errors = Vec::new();
     for (i, name) in job.evaluate.metrics.iter().enumerate() {
@@ -375,12 +377,12 @@ fn metric_errors(job: &Job, task: Task) -> Vec<JobError> {
         }
     }
     for (i, name) in job.evaluate.segments.iter().enumerate().filter(|(_, name)| Segment::of_name(name).is_none()) {
-        let error = JobError::at(format!("evaluate.segments[{i}]"), format!("`{name}` is not a segment"));
-        errors.push(error.hint("write train, validation or test"));
+        let error = JobError::at(format!("evaluate.segments[{i}]"), format!("`{name}` is not a data split"));
+        errors.push(error.hint("use train, validation or test"));
     }
     for limit in job.evaluate.limits.iter().filter(|limit| !job.evaluate.measures(&limit.segment)) {
-        let error = JobError::at(place_of(limit), format!("`evaluate.segments` leaves `{}` out", limit.segment));
-        errors.push(error.hint("add it there"));
+        let error = JobError::at(place_of(limit), format!("`evaluate.segments` does not include `{}`", limit.segment));
+        errors.push(error.hint("add it to `evaluate.segments`"));
     }
     errors
 }
@@ -391,10 +393,10 @@ fn place_of(limit: &Limit) -> String {
 
 fn unknown_metric(place: String, name: &str, task: Task) -> JobError {
     JobError::at(place, format!("`{name}` is not a metric of {} models", task.name()))
-        .hint(format!("write one of: {}", metrics::instead(task, name).join(", ")))
+        .hint(format!("use one of: {}", metrics::instead(task, name).join(", ")))
 }
 
-/// The task of what is trained: what its predictions mean.
+/// Returns the task of a `train` section, such as regression or binary classification.
 pub fn task_of(train: &Train) -> Task {
     registry::task(&train.algorithm, &train.params).unwrap_or(Task::Regression)
 }
@@ -406,20 +408,20 @@ async fn predict(context: &Context, order: &Predict, now_ns: i64) -> Result<Chec
     let watcher = Watcher::of_order(&context.registry, order, &artifact).await?;
     let rows = sheaf_score::rows(artifact, order, watcher.as_ref(), &planned.schema);
     let columns = rows.compile(planned.schema.clone(), &session).map_err(Fault::from)?.schema();
-    // Whether the folder may be written is known before anything runs.
+    // Check that the output can be written before anything runs.
     let target = order.target(String::new());
     target.check(&context.stores).await?;
     target.check_columns(&context.stores, columns, true).await?;
     let dataset = &planned.dataset;
     let (units, shards) = (u64::from(dataset.units()), u64::from(planned.shards()));
-    // Scoring keeps nothing.
+    // Scoring caches no encoded data, so its memory estimate is zero.
     let estimate = Estimate { rows: planned.rows, units, shards, ..Estimate::default() };
     let data = dataset.fingerprint();
     context.plans.keep(Job::clone(&order.job), planned);
     Ok(Checked { data, estimate, existing: None, earlier: None, scored: None })
 }
 
-/// The artifact of the model that an order names.
+/// Loads the artifact of the model that a prediction request refers to.
 pub async fn load_artifact(context: &Context, order: &Predict) -> Result<Artifact, Fault> {
     Artifact::load(&context.documents, &order.artifact, &order.model).await
 }

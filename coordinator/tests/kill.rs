@@ -1,7 +1,7 @@
-//! Kills a writer with SIGKILL again and again, and fills its disk: nothing that it acknowledged is lost,
-//! nothing is applied twice, and it says why it stops.
+//! Crash tests of the Raft log: kills a writer repeatedly with SIGKILL, and simulates a full disk.
 //!
-//! The writer is this test binary itself, started with a folder in its environment.
+//! No acknowledged entry may be lost or applied twice, and the writer must report why it stops. The writer is this test
+//! binary, started with a directory in its environment.
 
 #![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "tests")]
@@ -18,10 +18,10 @@ use sheaf_coordinator::consensus::{Consensus, ConsensusError, ConsensusOptions, 
 const FOLDER: &str = "CONSENSUS_KILL_FOLDER";
 const FIRST: &str = "CONSENSUS_KILL_FIRST";
 const ROUNDS: u64 = 20;
-/// Entries of one proposal: they must appear together.
+/// The number of entries per proposal, which must be applied atomically.
 const BATCH: u64 = 3;
 
-/// How often each number was applied.
+/// A state machine that counts how often each number was applied.
 #[derive(Debug, Default)]
 struct Ledger(BTreeMap<u64, u32>);
 
@@ -48,18 +48,18 @@ impl Machine for Ledger {
     }
 }
 
-/// Snapshots and purges every few entries, so that kills meet them too.
+/// Returns options that snapshot and compact every few entries, so that kills also interrupt those operations.
 fn options(dir: &Path) -> ConsensusOptions {
     ConsensusOptions { dir: dir.join("state"), node_id: 1, rank: 0, snapshot_after: 20 }
 }
 
-/// The child's life; an ordinary run of the tests passes through without doing anything.
+/// The entry point of the child process. In a normal test run it returns immediately.
 #[tokio::test]
 async fn writer() {
     let Ok(dir) = std::env::var(FOLDER) else { return };
     let dir = Path::new(&dir);
     let first: u64 = std::env::var(FIRST).unwrap().parse().unwrap();
-    // Padding fills the disk sooner; it is not kept.
+    // Padding fills the disk sooner. It is not stored in the state.
     let padding = vec![7; if first == 0 { 0 } else { 500 }];
     let log = match Consensus::<Ledger>::open(options(dir)).await {
         Ok(log) => log,
@@ -100,14 +100,14 @@ fn start(dir: &Path, first: u64, shell: &str) -> Child {
         .unwrap()
 }
 
-/// Numbers whose line was written whole.
+/// Returns the acknowledged numbers, ignoring an incomplete last line.
 fn acks(dir: &Path) -> Vec<u64> {
     let text = fs::read_to_string(dir.join("acks")).unwrap_or_default();
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
     whole.lines().map(|line| line.parse().unwrap()).collect()
 }
 
-/// Reopens the log here and checks it against the acknowledged batches; the next free number.
+/// Reopens the log, verifies it against the acknowledged batches, and returns the next unused number.
 async fn check(dir: &Path, rounds: usize) -> u64 {
     let start = Instant::now();
     let log = Consensus::<Ledger>::open(options(dir)).await.unwrap();
@@ -120,7 +120,7 @@ async fn check(dir: &Path, rounds: usize) -> u64 {
     }
     assert!(ledger.values().all(|count| *count == 1), "an entry was applied twice");
     assert_eq!(ledger.len() as u64 % BATCH, 0, "half a batch was applied");
-    // What was under way at each kill may be there or not, but no more than that.
+    // The batch in flight at each kill may or may not have been applied, but nothing beyond it.
     assert!(ledger.len() <= (acks.len() + rounds) * BATCH as usize, "{} entries, {} acks", ledger.len(), acks.len());
     ledger.keys().last().map_or(0, |last| last + 1)
 }
@@ -132,7 +132,7 @@ async fn acknowledged_entries_survive_kills_exactly_once() {
     for round in 0..ROUNDS {
         let before = acks(dir.path()).len();
         let mut child = start(dir.path(), next, "");
-        // The first rounds die while the log is made or recovered, the others at some write.
+        // The first rounds are killed while the log is created or recovered, and later rounds during a write.
         if round >= 5 {
             wait_until(|| acks(dir.path()).len() > before, "first acknowledgement");
         }
@@ -158,7 +158,7 @@ async fn a_full_disk_stops_the_log_with_a_reason_and_loses_nothing() {
     let next = check(dir.path(), 0).await;
     assert_eq!(next, 0);
     let size = fs::metadata(dir.path().join("state/log.redb")).unwrap().len();
-    // Writes beyond the limit fail, as on a full disk; the signal that comes with it is ignored.
+    // Writes beyond the file size limit fail as on a full disk. The accompanying SIGXFSZ is ignored.
     let limit = format!("trap '' XFSZ; ulimit -f {};", size.div_ceil(512));
     let mut child = start(dir.path(), 1, &limit);
     let end = child.wait().unwrap();

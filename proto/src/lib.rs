@@ -1,4 +1,4 @@
-//! The wire: generated types and the only conversions between them and the domain. No logic.
+//! The gRPC protocol: types generated from the `.proto` files, and conversions between them and the domain types.
 
 pub mod convert;
 
@@ -8,13 +8,13 @@ pub mod v1 {
     tonic::include_proto!("sheaf.v1");
 }
 
-/// Paths of all methods of all services (`/sheaf.v1.JobService/SubmitJob`), from the descriptors.
+/// The paths of all gRPC methods, such as `/sheaf.v1.JobService/SubmitJob`, generated from the descriptors.
 pub const METHODS: &[&str] = include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 
-/// Largest message that either side sends or accepts.
+/// The maximum size of a gRPC message, in both directions.
 pub const MAX_MESSAGE_BYTES: usize = 128 << 20;
 
-/// Bytes of each piece of what is larger: documents, messages of steps, partials.
+/// The size of the pieces in which large documents, step inputs and partials are transferred.
 pub const PIECE_BYTES: usize = 32 << 20;
 
 #[cfg(test)]

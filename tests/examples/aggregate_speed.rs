@@ -1,6 +1,8 @@
-//! Times aggregates over floats beside DataFusion's own, in one process and one thread: `cargo run --release -p
-//! sheaf-tests --features tools --example aggregate_speed [ROWS]`. Seconds of CPU of a whole query over a table in memory, best of
-//! three, and their ratio. A build without optimised Arrow says nothing.
+//! Benchmark of Sheaf's exact floating-point aggregates against DataFusion's built-in ones, on one thread.
+//!
+//! Run it with `cargo run --release -p sheaf-tests --features tools --example aggregate_speed [ROWS]`. For each query
+//! over an in-memory table, it prints the CPU seconds of both implementations (best of three runs) and their ratio. The
+//! results are only meaningful in a release build, where Arrow is optimized.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -16,7 +18,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const BATCH: usize = 8192;
 const REPEATS: usize = 3;
-/// Rows of the table whose windows are timed.
+/// The number of rows in the table for the window function queries.
 const WINDOW_ROWS: usize = 1_000_000;
 
 fn main() -> Result<()> {
@@ -31,7 +33,7 @@ fn main() -> Result<()> {
         context.register_table("w", Arc::new(MemTable::try_new(batches[0].schema(), vec![few])?))?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    println!("CPU seconds over {rows} rows            exact     own   ratio");
+    println!("CPU seconds over {rows} rows            exact builtin   ratio");
     for (name, sql) in queries() {
         let time = |context: &SessionContext| -> Result<f64> {
             let times: Result<Vec<f64>> = (0..REPEATS).map(|_| runtime.block_on(run(context, &sql))).collect();
@@ -43,6 +45,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
+/// Returns the name and the SQL of each query.
 fn queries() -> Vec<(String, String)> {
     let functions = ["sum(x)", "avg(x)", "var(x)", "stddev(x)", "covar(y, x)", "corr(y, x)", "regr_slope(y, x)"];
     let groups = [("", ""), ("few", " GROUP BY few"), ("many", " GROUP BY many")];
@@ -59,7 +62,7 @@ fn queries() -> Vec<(String, String)> {
     queries
 }
 
-/// Rows in the order of `i`, in 10 groups (`few`) and in 100,000 (`many`).
+/// Generates rows sorted by `i`, with grouping keys of 10 distinct values (`few`) and of 100,000 (`many`).
 fn table(rows: usize) -> Result<Vec<RecordBatch>> {
     let mut state = 7u64;
     let mut draw = move || {
@@ -88,13 +91,13 @@ fn table(rows: usize) -> Result<Vec<RecordBatch>> {
         .collect()
 }
 
-/// CPU seconds of this thread for a query; wall time where the system does not say.
+/// Runs a query and returns the CPU seconds that this thread used, or the wall-clock time if CPU time is unavailable.
 async fn run(context: &SessionContext, sql: &str) -> Result<f64> {
     let frame = context.sql(sql).await?;
     let (start, wall) = (cpu_seconds(), Instant::now());
     let results = frame.collect().await?;
     if results.is_empty() {
-        return Err(format!("{sql} gave nothing").into());
+        return Err(format!("{sql} returned no rows").into());
     }
     Ok(match (start, cpu_seconds()) {
         (Some(start), Some(end)) => end - start,
@@ -102,7 +105,7 @@ async fn run(context: &SessionContext, sql: &str) -> Result<f64> {
     })
 }
 
-/// What the scheduler has given this thread so far (Linux).
+/// Returns the CPU time of this thread so far. Only available on Linux.
 fn cpu_seconds() -> Option<f64> {
     let times = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     let nanoseconds: f64 = times.split_whitespace().next()?.parse().ok()?;

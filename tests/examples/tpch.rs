@@ -1,13 +1,15 @@
-//! TPC-H by hand, for benches: writes tables, runs the queries in one process of the plain query engine, and
-//! checks answers that another program gave.
+//! TPC-H tool for benchmarks. It generates the tables, runs the queries on single-process DataFusion, and checks the
+//! results of another program.
 //!
-//!     tpch generate SCALE FOLDER      the tables, FOLDER/TABLE/part-N.parquet
-//!     tpch statements FOLDER          the texts of the queries, FOLDER/qNN.sql
-//!     tpch run FOLDER [PARTITIONS]    the queries over FOLDER; one JSON object: seconds of each
-//!     tpch time FOLDER STATEMENT      one statement over FOLDER; one JSON object: its seconds
-//!     tpch check FOLDER ANSWERS       ANSWERS/qNN.parquet compared with the engine's own answers
-//!     tpch specified FOLDER [qNN]...  the engine's answers over FOLDER, of scale factor 1, compared with the specification's
-#![expect(clippy::unwrap_used, reason = "a program for benches: a panic is the failure")]
+//! ```text
+//! tpch generate SCALE FOLDER      write the tables to FOLDER/TABLE/part-N.parquet
+//! tpch statements FOLDER          write the SQL of the queries to FOLDER/qNN.sql
+//! tpch run FOLDER [PARTITIONS]    run all queries over FOLDER and print their timings as JSON
+//! tpch time FOLDER STATEMENT      run one statement over FOLDER and print its timing as JSON
+//! tpch check FOLDER ANSWERS       compare ANSWERS/qNN.parquet with DataFusion's results
+//! tpch specified FOLDER [qNN]...  compare DataFusion's results at scale factor 1 with the TPC-H specification
+//! ```
+#![expect(clippy::unwrap_used, reason = "benchmark tool: failures are reported by panicking")]
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -20,12 +22,12 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match arguments[..] {
-        ["generate", scale, folder] => tables::write(Path::new(folder), scale.parse().expect("SCALE is a number")),
+        ["generate", scale, folder] => tables::write(Path::new(folder), scale.parse().expect("SCALE must be a number")),
         ["statements", folder] => write_statements(Path::new(folder)),
         ["time", folder, sql] => println!("{}", json!({ "queries": [timed(&open(folder, 2), "statement", sql)] })),
         ["specified", folder, ref names @ ..] => return judge(&open(folder, 2), names),
         ["run", folder] => run(&open(folder, 2)),
-        ["run", folder, partitions] => run(&open(folder, partitions.parse().expect("PARTITIONS is a number"))),
+        ["run", folder, partitions] => run(&open(folder, partitions.parse().expect("PARTITIONS must be a number"))),
         ["check", folder, answers] => return check(Path::new(folder), Path::new(answers)),
         _ => {
             eprintln!("usage: tpch generate SCALE FOLDER | statements FOLDER | run FOLDER [PARTITIONS] | time FOLDER STATEMENT");
@@ -52,6 +54,7 @@ fn run(plain: &Plain) {
     println!("{}", json!({ "queries": queries }));
 }
 
+/// Runs a query and returns its name, wall-clock time, CPU time and row count as JSON.
 fn timed(plain: &Plain, name: &str, sql: &str) -> Value {
     let (began, cpu) = (Instant::now(), cpu_seconds());
     let rows = plain.rows(sql).unwrap_or_else(|e| panic!("{name}: {e}"));
@@ -63,7 +66,7 @@ fn timed(plain: &Plain, name: &str, sql: &str) -> Value {
     })
 }
 
-/// CPU time of this process so far, user and system; the kernel counts in hundredths of a second.
+/// Returns the user and system CPU time of this process so far. The kernel counts it in hundredths of a second.
 fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
@@ -71,12 +74,14 @@ fn cpu_seconds() -> f64 {
     ticks / 100.0
 }
 
+/// Compares the result files in `answers` with DataFusion's results over the tables in `folder`.
 fn check(folder: &Path, answers: &Path) -> ExitCode {
     let plain = Plain::open(folder, Settings::default());
     let read = |name: &str| Answer::read_parquet(&answers.join(format!("{name}.parquet")));
     report(disagreements(&statements::standard(), |s| plain.answer(&s.sql), |s| read(&s.name)))
 }
 
+/// Compares DataFusion's results with those in the TPC-H specification. If `names` is empty, all queries are checked.
 fn judge(plain: &Plain, names: &[&str]) -> ExitCode {
     let judge = |(at, name, sql): (usize, String, String)| {
         let judged = plain.answer(&sql).and_then(|answer| specified::compare(at, &answer));
@@ -89,6 +94,6 @@ fn judge(plain: &Plain, names: &[&str]) -> ExitCode {
 
 fn report(failures: Vec<String>) -> ExitCode {
     failures.iter().for_each(|failure| eprintln!("{failure}"));
-    println!("{} answers are not the same", failures.len());
+    println!("{} results differ", failures.len());
     if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -1,5 +1,7 @@
-//! An S3 server of this process, on loopback: buckets are folders, objects their files. It can be made to fail as such servers
-//! do, or to serve everybody, which makes it a web server.
+//! Mock S3 server that runs in the test process, on loopback, built on the `s3s` crate.
+//!
+//! Buckets are directories and objects are files. The server can inject the failures of real object stores. It can also
+//! allow anonymous access, so that it serves as a plain web server.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -19,24 +21,25 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
-/// How a server behaves.
+/// The behavior of a [`MockS3Server`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Manner {
-    /// It does as it is told.
+    /// Serves every request correctly.
     Sound,
-    /// One call in ten is answered 503 or 409, slowly, or not to the end.
+    /// Up to one request in ten gets a 503 or 409 error, a delayed response or a truncated body.
     Failing,
-    /// It writes objects that should only be created if there are none, for everybody.
+    /// Ignores `If-None-Match`, so conditional writes overwrite existing objects. Requires no credentials.
     Careless,
-    /// Everybody may read.
+    /// Requires no credentials.
     Open,
-    /// Objects may be read, and nothing listed.
+    /// Allows reading objects but denies listing them.
     Unlisted,
-    /// Whatever is listed, it answers with `t/day=1/a.csv` among the empty objects that consoles and Hadoop leave for folders.
+    /// Every listing returns `t/day=1/a.csv` and the empty directory marker objects that web consoles and Hadoop
+    /// create.
     Marked,
 }
 
-/// A running server.
+/// A running mock S3 server. It stops when dropped.
 pub struct Buckets {
     address: SocketAddr,
     folder: tempfile::TempDir,
@@ -67,7 +70,7 @@ impl Buckets {
                 });
                 tokio::spawn(async move {
                     let http = Builder::new(TokioExecutor::new());
-                    // A client that hangs up ends its connection, not the server.
+                    // A client that disconnects must not stop the server.
                     let _ = http.serve_connection(TokioIo::new(socket), answer).await;
                 });
             }
@@ -75,29 +78,30 @@ impl Buckets {
         Self { address, folder, calls, _runtime: runtime }
     }
 
-    /// Its URL.
+    /// Returns the URL of the server.
     pub fn endpoint(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    /// Where an object of the bucket lies as a file.
+    /// Returns the path of the file that stores an object of the bucket.
     pub fn file(&self, key: &str) -> PathBuf {
         self.folder.path().join("lake").join(key)
     }
 
-    /// Calls so far.
+    /// Returns the number of requests received so far.
     pub fn calls(&self) -> u64 {
         self.calls.load(Ordering::Relaxed)
     }
 
-    /// What `SHEAF_STORES` says for a process that may use the whole bucket.
+    /// Returns the value of `SHEAF_STORES` that gives a process access to the whole bucket.
     pub fn access(&self) -> Value {
         let endpoint = self.endpoint();
         json!([{"prefix": "s3://lake", "endpoint": endpoint, "access_key": "key", "secret_key": "secret", "allow_http": true}])
     }
 }
 
-/// The library looks whether an object is there, then writes it: real servers do both at once.
+/// Serializes conditional writes. `s3s-fs` checks for the object and then writes it, whereas real servers do both
+/// atomically.
 static CREATING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 async fn serve(service: S3Service, manner: Manner, number: u64, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -123,7 +127,7 @@ async fn serve(service: S3Service, manner: Manner, number: u64, mut request: Htt
     service.call(request).await
 }
 
-/// Files cannot have the names of folders, so this list is made up.
+/// Returns a hard-coded listing, because directory markers such as `t/` cannot be stored as files.
 fn marked() -> HttpResponse {
     let objects = [("t/", 0), ("t/day=1/", 0), ("t/day=1/a.csv", 4), ("t/day=2/", 0)].map(|(key, size)| {
         format!("<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>")
@@ -136,7 +140,7 @@ fn refusal(status: u16, code: &str) -> HttpResponse {
     http::Response::builder().status(status).body(Body::from(text)).unwrap()
 }
 
-/// An answer that breaks off in the middle of its first piece.
+/// A response body that fails with a connection reset halfway through its first frame.
 struct Cut {
     whole: Body,
     begun: bool,

@@ -1,4 +1,5 @@
-//! Data files for tests: a small table with signal, written as Parquet in any layout, and the usual job over it.
+//! Synthetic test data: a small table with a learnable label, Parquet writers with configurable row groups, and a
+//! standard job over the table.
 
 use std::fs::File;
 use std::path::Path;
@@ -8,15 +9,16 @@ use arrow::array::{ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 
-/// The features of [`job_text`], a list item each.
+/// The standard feature steps for [`job_text`], as YAML list items.
 pub const FEATURES: &str = "  - impute: {columns: age, strategy: mean}
   - one_hot: city
 ";
 
-/// More of them: columns that make training take more steps.
+/// Additional nonlinear features, which make training take more steps.
 pub const CURVES: &str = "  - sql: {log_amount: ln(1 + amount), square: amount * amount / 1000, inverse: 10 / (1 + amount)}\n";
 
-/// The usual job over `data/`: these features, logistic regression with these parameters, a model of its name.
+/// Returns a job file that trains a logistic regression on `data/` with the given feature steps and learner parameters,
+/// and publishes the model as `name`.
 pub fn job_text(name: &str, features: &str, parameters: &str) -> String {
     format!(
         "version: 1
@@ -33,25 +35,25 @@ publish: {{model: {name}}}
     )
 }
 
-/// Rows of the test table: `id, amount, age, city, flag, label, price, part`.
+/// Generates the rows of the test table, whose columns are `id, amount, age, city, flag, label, price, part`.
 pub struct Rows {
     state: u64,
     next: i64,
 }
 
 impl Rows {
-    /// Rows of a seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Self {
         Self { state: seed.wrapping_mul(2).wrapping_add(1), next: 0 }
     }
 
-    /// The next number in [0, 1): Knuth's MMIX generator.
+    /// Returns the next random number in [0, 1), using Knuth's MMIX generator.
     pub fn uniform(&mut self) -> f64 {
         self.state = self.state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.state >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// The next `count` rows.
+    /// Generates the next `count` rows.
     pub fn batch(&mut self, count: usize) -> RecordBatch {
         let mut columns = Columns::default();
         for _ in 0..count {
@@ -116,7 +118,7 @@ impl Columns {
     }
 }
 
-/// Writes one file with row groups of the given sizes (the last takes the rest).
+/// Writes one Parquet file with row groups of the given sizes. The last row group takes all remaining rows.
 pub fn write_table(path: &Path, batch: &RecordBatch, groups: &[usize]) {
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     let properties = WriterProperties::builder().set_max_row_group_row_count(Some(1 << 30)).build();
@@ -133,7 +135,7 @@ pub fn write_table(path: &Path, batch: &RecordBatch, groups: &[usize]) {
     writer.close().unwrap();
 }
 
-/// Writes a prime number of files with uneven row groups, one of them a single row.
+/// Writes the test table as seven Parquet files with uneven row groups. One of the files has a single row.
 pub fn write_parts(folder: &Path, seed: u64, rows: usize) {
     let mut source = Rows::new(seed);
     let sizes = [rows / 3, 1, rows / 7, rows / 5, rows / 11, rows / 13];

@@ -1,5 +1,7 @@
-//! Evidence that a fault hit what it should: read from the coordinator's own log, which stands on disk line
-//! by line, and from the job's log as people see it. A test whose fault hit nothing must fail.
+//! Log parsing that verifies that an injected fault took effect. A test must fail if its fault had no effect.
+//!
+//! The evidence comes from the coordinator's JSON log, which is written to disk line by line and therefore survives a
+//! kill.
 
 use std::ops::Range;
 
@@ -10,7 +12,7 @@ use serde_json::Value;
 pub struct Entry(Value);
 
 impl Entry {
-    /// A field by name, wherever the format puts it.
+    /// Returns a field, whether it is at the top level or nested under `fields`.
     pub fn get(&self, name: &str) -> &Value {
         match &self.0[name] {
             Value::Null => &self.0["fields"][name],
@@ -18,7 +20,7 @@ impl Entry {
         }
     }
 
-    /// A field as text; numbers are written out.
+    /// Returns a field as a string, or an empty string if it is missing.
     pub fn text(&self, name: &str) -> String {
         match self.get(name) {
             Value::String(text) => text.clone(),
@@ -27,52 +29,53 @@ impl Entry {
         }
     }
 
-    /// A field as a number, also if it was logged as text.
+    /// Returns a field as an integer, even if it was logged as a string.
     pub fn number(&self, name: &str) -> Option<u64> {
         self.text(name).parse().ok()
     }
 
-    /// The sentence.
+    /// Returns the log message.
     pub fn message(&self) -> String {
         self.text("message")
     }
 }
 
-/// The JSON lines of a log; others (such as what a panic leaves) are not entries.
+/// Parses the JSON lines of a log. Other lines, such as panic messages, are skipped.
 pub fn entries(log: &str) -> Vec<Entry> {
     log.lines().filter_map(|line| serde_json::from_str(line).ok().map(Entry)).collect()
 }
 
-/// What the control engine wrote down about a job.
+/// A scheduling event that the coordinator logged for a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Incident {
-    /// `lost`, `joining`, `moved`, `doubled`, `paced`, `retried`, `suspected`, `leaving`.
+    /// The kind of event, such as `lost`, `joining`, `moved`, `doubled` (speculative execution), `paced` (share
+    /// adjusted to the worker's throughput), `retried`, `suspected` or `leaving`.
     pub what: String,
-    /// Phase of the job.
+    /// The phase of the job.
     pub phase: String,
-    /// The step under way.
+    /// The step that was in progress.
     pub step: Option<u64>,
-    /// The worker's number.
+    /// The ID of the worker.
     pub worker: Option<u64>,
-    /// Shards that it is about.
+    /// The affected shards.
     pub shards: Vec<Range<u32>>,
-    /// The sentence.
+    /// The log message.
     pub text: String,
 }
 
 impl Incident {
-    /// Whether it happened within a step of training, to somebody who owed shards of it.
+    /// Returns whether the event affected assigned shards during a training step.
     pub fn hit_training(&self) -> bool {
         self.phase == "train" && self.step.is_some() && !self.shards.is_empty()
     }
 
-    /// Shards in all.
+    /// Returns the number of affected shards.
     pub fn count(&self) -> usize {
         self.shards.iter().map(ExactSizeIterator::len).sum()
     }
 }
 
-/// Everything that the engine wrote down about a job, in order.
+/// Returns all scheduling events of a job, in log order.
 pub fn incidents(log: &str, job: &str) -> Vec<Incident> {
     entries(log).iter().filter(|entry| entry.text("job") == job && !entry.text("what").is_empty()).map(incident).collect()
 }
@@ -88,7 +91,7 @@ fn incident(entry: &Entry) -> Incident {
     }
 }
 
-/// `4..9,12..13`.
+/// Parses a list of ranges such as `4..9,12..13`.
 fn ranges(text: &str) -> Vec<Range<u32>> {
     let range = |part: &str| {
         let (start, end) = part.split_once("..")?;
@@ -97,26 +100,27 @@ fn ranges(text: &str) -> Vec<Range<u32>> {
     text.split(',').filter_map(range).collect()
 }
 
-/// The numbers that a process has had at its coordinator, oldest first.
+/// Returns the worker IDs that the coordinator has assigned to a process, oldest first. A process gets a new ID
+/// whenever it rejoins.
 pub fn numbers_of(log: &str, pid: u32) -> Vec<u64> {
     let joined = |entry: &Entry| entry.message() == "worker joined" && entry.number("pid") == Some(u64::from(pid));
     entries(log).iter().filter(|entry| joined(entry)).filter_map(|entry| entry.number("worker")).collect()
 }
 
-/// Whether the coordinator has given a worker up, by its number.
+/// Returns whether the coordinator has logged a worker as lost or disconnected.
 pub fn is_gone(log: &str, number: u64) -> bool {
     let gone = ["worker lost", "worker disconnected"];
     entries(log).iter().any(|entry| gone.contains(&entry.message().as_str()) && entry.number("worker") == Some(number))
 }
 
-/// The loss of a process while it owed shards of a step of training, if there was one.
+/// Returns the event in which a process was lost while it had unfinished shards of a training step, if there is one.
 pub fn lost_busy(log: &str, job: &str, pid: u32) -> Option<Incident> {
     let numbers = numbers_of(log, pid);
     let about = |incident: &Incident| incident.worker.is_some_and(|worker| numbers.contains(&worker));
     incidents(log, job).into_iter().find(|incident| incident.what == "lost" && about(incident) && incident.hit_training())
 }
 
-/// Incidents of a kind.
+/// Returns the scheduling events of one kind for a job.
 pub fn of_kind(log: &str, job: &str, what: &str) -> Vec<Incident> {
     incidents(log, job).into_iter().filter(|incident| incident.what == what).collect()
 }

@@ -1,6 +1,15 @@
-//! What the tests share: running the program, data files, reading results; clusters by hand, what is done
-//! to them, and the evidence that it was done; and the simulation.
-#![expect(clippy::unwrap_used, reason = "test support: a panic is the failure")]
+//! Support library for Sheaf's integration tests.
+//!
+//! | Modules | Purpose |
+//! |---|---|
+//! | `process`, `results`, `pages`, `python` | Run the `sheaf` binary, documented commands and Python tools, and read their output |
+//! | `data`, `shop`, `buckets` | Generated test data and a mock S3 server |
+//! | `cluster`, `shapes` | Standalone clusters of real processes |
+//! | `chaos`, `evidence`, `matrix` | Fault injection, checks that a fault took effect, and the fault scenarios |
+//! | `simulation` | Deterministic simulation of the control plane |
+//! | `queries` | Differential testing of SQL, including a random query generator |
+//! | `fuzz` | Mutation fuzzing of parsers |
+#![expect(clippy::unwrap_used, reason = "test support: failures are reported by panicking")]
 
 pub mod buckets;
 pub mod chaos;

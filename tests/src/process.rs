@@ -1,4 +1,4 @@
-//! Runs the program under test and reads what it leaves.
+//! Subprocess helpers that run the binary under test and capture its output.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// Time between two looks at a condition.
+/// The interval at which conditions are polled.
 pub const LOOK: Duration = Duration::from_millis(10);
 
-/// The program with a working folder of its own.
+/// Runs the binary under test in its own temporary working directory.
 pub struct Sheaf {
     program: PathBuf,
     folder: tempfile::TempDir,
 }
 
-/// How a run ended.
+/// The exit code and output of a finished process.
 #[derive(Debug)]
 pub struct Outcome {
     /// Exit code.
@@ -24,17 +24,17 @@ pub struct Outcome {
     pub stdout: String,
     /// Standard error.
     pub stderr: String,
-    /// Time from start to end.
+    /// The time from start to exit.
     pub took: Duration,
 }
 
 impl Outcome {
-    /// The one JSON object on standard output.
+    /// Parses standard output as one JSON value.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|e| panic!("standard output is not one JSON object: {e}\n{self:?}"))
     }
 
-    /// The model hash of a result.
+    /// Returns the model hash from the JSON result.
     pub fn sha256(&self) -> String {
         self.json()["model"]["sha256"].as_str().unwrap_or_else(|| panic!("no model hash in {}", self.stdout)).to_owned()
     }
@@ -48,17 +48,17 @@ impl Outcome {
 }
 
 impl Sheaf {
-    /// A program (`env!("CARGO_BIN_EXE_sheaf-under-test")`) in a fresh folder.
+    /// Creates a runner with a fresh directory. `program` is usually `env!("CARGO_BIN_EXE_sheaf-under-test")`.
     pub fn new(program: &str) -> Self {
         Self { program: PathBuf::from(program), folder: tempfile::tempdir().unwrap() }
     }
 
-    /// The folder that the program runs in.
+    /// Returns the working directory.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Writes a file below the folder.
+    /// Writes a file in the working directory and returns its path.
     pub fn write(&self, name: &str, text: &str) -> PathBuf {
         let path = self.folder().join(name);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -66,7 +66,7 @@ impl Sheaf {
         path
     }
 
-    /// The command, not started.
+    /// Builds a command without starting it. The developer's own `SHEAF_*` variables are removed.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         command.args(arguments).current_dir(self.folder()).stdin(Stdio::null());
@@ -76,12 +76,12 @@ impl Sheaf {
         command
     }
 
-    /// Runs to the end; a run of more than two minutes is a hang.
+    /// Runs a command and waits for it to exit. Panics if it takes more than two minutes.
     pub fn run(&self, arguments: &[&str]) -> Outcome {
         finish(self.command(arguments))
     }
 
-    /// `sheaf run FILE`, which must succeed: the outcome holds its result.
+    /// Runs `sheaf run FILE` and asserts that it succeeds. Standard output holds the result as JSON.
     #[track_caller]
     pub fn run_job(&self, file: &str, store: &str, more: &[&str]) -> Outcome {
         let mut arguments = vec!["run", file, "--store", store, "-o", "json", "--quiet"];
@@ -89,20 +89,20 @@ impl Sheaf {
         self.run(&arguments).succeeded()
     }
 
-    /// Starts a run that the test looks at while it goes on.
+    /// Starts a command in the background, with piped output.
     pub fn start(&self, arguments: &[&str]) -> Child {
         self.command(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     }
 }
 
-/// Runs a command to its end.
+/// Runs a command and waits for it to exit.
 pub fn finish(mut command: Command) -> Outcome {
     let began = Instant::now();
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     collect(child, began)
 }
 
-/// Waits for a started run.
+/// Waits for a child to exit and collects its output. Kills it and panics after two minutes.
 pub fn collect(child: Child, began: Instant) -> Outcome {
     let pid = child.id();
     let (done, waiting) = std::sync::mpsc::channel();
@@ -114,7 +114,7 @@ pub fn collect(child: Child, began: Instant) -> Outcome {
     });
     if waiting.recv_timeout(Duration::from_secs(120)).is_err() {
         Command::new("kill").args(["-9", &pid.to_string()]).status().unwrap();
-        panic!("the run hangs: killed after two minutes");
+        panic!("the process timed out and was killed after two minutes");
     }
     let output = waiter.join().unwrap();
     Outcome {
@@ -133,19 +133,19 @@ pub fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
         if let Some(value) = condition() {
             return value;
         }
-        assert!(began.elapsed() < Duration::from_secs(60), "waited a minute for {what}");
+        assert!(began.elapsed() < Duration::from_secs(60), "timed out after a minute waiting for {what}");
         std::thread::sleep(LOOK);
     }
 }
 
-/// Whether a process runs (a zombie does not).
+/// Returns whether a process is running. A zombie process is not.
 pub fn alive(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit(')').next().unwrap_or_default().trim_start().chars().next();
     state.is_some_and(|state| state != 'Z')
 }
 
-/// Kernel levels that this machine has, as the program names them.
+/// Returns the names of the SIMD instruction sets that this machine supports.
 pub fn kernel_levels() -> Vec<String> {
     sheaf_learn::kernels::Level::available().into_iter().map(|level| level.name().to_owned()).collect()
 }

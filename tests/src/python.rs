@@ -13,14 +13,14 @@ pub const LOCK_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/requirements.l
 struct Set {
     name: &'static str,
     packages: &'static [&'static str],
-    /// What can be imported then.
+    /// The import names of the packages.
     modules: &'static [&'static str],
 }
 
-/// Other judges: onnxruntime for exported models, DuckDB for queries.
+/// Reference implementations: ONNX Runtime for exported models and DuckDB for queries.
 const JUDGES: Set = Set { name: "judges", packages: &["onnxruntime", "duckdb"], modules: &["onnxruntime", "duckdb"] };
 
-/// What people have in their notebooks, for the Python package; and what builds its wheel.
+/// The libraries of a typical notebook, for testing the Python package, and `maturin` for building its wheel.
 const NOTEBOOK: Set = Set {
     name: "notebook",
     packages: &[
@@ -61,19 +61,20 @@ const NOTEBOOK: Set = Set {
     ],
 };
 
-/// The interpreter with other judges: `SHEAF_PYTHON`, or one of the tests' own.
+/// Returns a Python interpreter that has ONNX Runtime and DuckDB. It is `SHEAF_PYTHON` if that is set, and otherwise a
+/// virtual environment that the tests create.
 ///
 /// # Panics
-/// If there is none and none can be made: with what to install.
+/// If the packages are missing and cannot be installed. The message explains what is required.
 pub fn python() -> &'static Path {
     static PYTHON: OnceLock<PathBuf> = OnceLock::new();
     PYTHON.get_or_init(|| JUDGES.interpreter())
 }
 
-/// The interpreter with frames and scikit-learn: `SHEAF_PYTHON`, or one of the tests' own.
+/// Like [`reference_python`], but the interpreter has pandas, Polars, scikit-learn and other notebook libraries.
 ///
 /// # Panics
-/// As [`python`].
+/// If the packages are missing and cannot be installed.
 pub fn notebook() -> &'static Path {
     static PYTHON: OnceLock<PathBuf> = OnceLock::new();
     PYTHON.get_or_init(|| NOTEBOOK.interpreter())
@@ -95,7 +96,8 @@ impl Set {
     /// replaces it if the packages or the lock file have changed.
     fn own(&self) -> PathBuf {
         let exe = std::env::current_exe().unwrap();
-        // `target/debug/deps/NAME`: cargo marks `target`, unless somebody else made it.
+        // The executable is `target/debug/deps/NAME`. Cargo puts `CACHEDIR.TAG` in `target`, unless the directory
+        // already existed.
         let marked = exe.ancestors().find(|folder| folder.join("CACHEDIR.TAG").exists());
         let built = marked.or_else(|| exe.ancestors().nth(3)).unwrap_or(Path::new("target"));
         let home = built.join(format!("python-{}", self.name));
@@ -127,5 +129,5 @@ fn run(command: &mut Command, needs: &str) {
         Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
         Err(error) => error.to_string(),
     };
-    panic!("tests need a Python of their own; {command:?} {needs}:\n{said}");
+    panic!("failed to create the tests' Python environment; {command:?} {needs}:\n{said}");
 }

@@ -1,4 +1,4 @@
-//! Shapes of clusters: how many workers, threads and how much memory. No result may depend on any of them.
+//! Cluster shapes: the number of workers, and the threads and memory of each. No result may depend on the shape.
 
 use std::fmt;
 use std::path::Path;
@@ -7,35 +7,35 @@ use std::str::FromStr;
 use crate::cluster::{Cluster, Setup};
 use crate::process::{Outcome, Sheaf};
 
-/// Memory with which joins sort, and rows of a query are exchanged in small batches.
+/// A memory size at which queries use sort-merge joins and shuffle rows in small batches.
 const LITTLE: &str = "64MiB";
-/// Memory with which joins build hash tables on any number of threads up to eight.
+/// A memory size at which queries use hash joins with up to eight threads.
 const AMPLE: &str = "4GiB";
 
-/// The shape of a cluster.
+/// The size of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Shape {
-    /// Workers.
+    /// The number of workers.
     pub workers: usize,
-    /// Threads of each.
+    /// The number of threads per worker.
     pub threads: u32,
-    /// Memory of each.
+    /// The memory per worker.
     pub memory: String,
 }
 
 impl Shape {
-    /// 1, 2, 3 and 5 workers. Threads and memory change with them: every value is tried, in no more runs than there are
-    /// numbers of workers.
+    /// Returns shapes with 1, 2, 3 and 5 workers. Threads and memory vary too, so that four runs cover every value of
+    /// interest.
     pub fn all() -> [Self; 4] {
         [(1, 8, AMPLE), (2, 1, LITTLE), (3, 2, AMPLE), (5, 1, AMPLE)].map(Self::of)
     }
 
-    /// One worker, and three that differ from it in everything else as well.
+    /// Returns two shapes, with one and three workers, that also differ in threads and memory.
     pub fn two() -> [Self; 2] {
         [(1, 2, LITTLE), (3, 1, AMPLE)].map(Self::of)
     }
 
-    /// Every number of workers with every number of threads and every memory.
+    /// Returns every combination of the given worker counts, thread counts and memory sizes.
     pub fn each(workers: &[usize], threads: &[u32], memory: &[String]) -> Vec<Self> {
         let mut shapes = Vec::new();
         for memory in memory {
@@ -56,14 +56,14 @@ impl Shape {
         Cluster::start(program, Setup { workers, threads, memory, ..Setup::default() })
     }
 
-    /// Runs a command that starts a cluster of its own, in this shape.
+    /// Runs a command that starts an embedded cluster, with the flags for this shape.
     pub fn run(&self, sheaf: &Sheaf, arguments: &[&str]) -> Outcome {
         let (workers, threads) = (self.workers.to_string(), self.threads.to_string());
         let shape = ["--workers", &workers, "--threads", &threads, "--memory", &self.memory];
         sheaf.run(&[arguments, &shape].concat())
     }
 
-    /// `sheaf run FILE` in this shape, which must succeed.
+    /// Runs `sheaf run FILE` with this shape and asserts that it succeeds.
     #[track_caller]
     pub fn run_job(&self, sheaf: &Sheaf, file: &str, store: &str, more: &[&str]) -> Outcome {
         let run = ["run", file, "--store", store, "-o", "json", "--quiet"];

@@ -1,5 +1,8 @@
-//! A small shop as Parquet: `customers`, `orders` and `events`, the last two with times and with amounts that no
-//! two orders of summing up agree on; and the job over it that joins, aggregates and looks through windows.
+//! Synthetic datasets for testing the prepare phase.
+//!
+//! [`ShopDataset`] has the Parquet tables `customers`, `orders` and `events`, and a job with joins, aggregates and
+//! window functions. The amounts vary so much in magnitude that an inexact sum depends on the order of addition.
+//! [`LargeJoinDataset`] is for joins that exceed memory.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,14 +11,14 @@ use arrow::array::{ArrayRef, Date32Array, Float64Array, Int64Array, RecordBatch,
 
 use crate::{Rows, write_table};
 
-/// Rows of each table.
+/// The table sizes of the shop dataset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shop {
-    /// Rows of `customers`.
+    /// The number of rows in `customers`.
     pub customers: usize,
-    /// Rows of `orders`.
+    /// The number of rows in `orders`.
     pub orders: usize,
-    /// Rows of `events`, and prepared rows.
+    /// The number of rows in `events`, which is also the number of prepared rows.
     pub events: usize,
 }
 
@@ -27,11 +30,11 @@ impl Default for Shop {
 
 /// 2024-01-01 in microseconds since 1970.
 const START_US: i64 = 19_723 * 86_400_000_000;
-/// Time between two rows of `orders` and `events`.
+/// The time between consecutive rows of `orders` and `events`, in microseconds.
 const STEP_US: i64 = 97_000_003;
 
 impl Shop {
-    /// Writes the three tables below a folder, each in several files with uneven row groups.
+    /// Writes the three tables under a directory, each as several files with uneven row groups.
     pub fn write(&self, folder: &Path) {
         let mut rows = Rows::new(17);
         put(folder, "customers", &customers(&mut rows, self.customers));
@@ -39,7 +42,7 @@ impl Shop {
         put(folder, "events", &events(&mut rows, self.events, self.customers));
     }
 
-    /// The job over the three tables in `data/`: what it prepares has a row for each event.
+    /// Returns the job file for the three tables in `data/`. The job prepares one row per event.
     pub fn job(&self, name: &str) -> String {
         let rows = self.events;
         let prepare = PREPARE.lines().map(|line| format!("  {line}\n")).collect::<String>();
@@ -66,7 +69,8 @@ publish: {{model: {name}}}
     }
 }
 
-/// Joins of three kinds, aggregates of floats, windows of every frame that sums up, a subquery.
+/// The `prepare` query. It has three kinds of join, floating-point aggregates, window aggregates over different frames,
+/// and a subquery.
 const PREPARE: &str = "\
 WITH spent AS (
   SELECT
@@ -108,7 +112,7 @@ LEFT JOIN spent AS s ON s.customer_id = t.customer_id
 LEFT JOIN (SELECT DISTINCT customer_id FROM orders WHERE items > 8) AS large ON large.customer_id = t.customer_id
 ";
 
-/// Writes a table in three files.
+/// Writes a table as three files.
 fn put(folder: &Path, table: &str, batch: &RecordBatch) {
     let folder = folder.join(table);
     let (all, third) = (batch.num_rows(), batch.num_rows() / 3);
@@ -118,7 +122,7 @@ fn put(folder: &Path, table: &str, batch: &RecordBatch) {
     }
 }
 
-/// An amount: small ones, and every tenth so large that its sum with a small one has no bits left for cents.
+/// Returns a random amount. Most are small, but one in ten is so large that adding a small one loses precision.
 fn amount(rows: &mut Rows) -> f64 {
     let (size, part) = (rows.uniform(), 1.0 + rows.uniform());
     let sign = if rows.uniform() < 0.5 { -1.0 } else { 1.0 };
@@ -143,7 +147,8 @@ fn customers(rows: &mut Rows, count: usize) -> RecordBatch {
     ])
 }
 
-/// A customer; the last tenth of them has no orders.
+/// Returns a random customer ID below `customers`. Orders use only the first 90% of the IDs, so some customers have
+/// none.
 fn owner(rows: &mut Rows, customers: usize) -> i64 {
     (rows.uniform() * customers as f64) as i64
 }
@@ -187,28 +192,28 @@ fn batch(columns: Vec<(&str, ArrayRef)>) -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, array)| (name, array, true))).unwrap()
 }
 
-/// Two tables of long texts that do not compress, and a join that needs the texts of both.
+/// Two tables of long, incompressible strings, and a join that needs the strings of both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Payloads {
-    /// Rows of each table.
+    /// The number of rows in each table.
     pub rows: usize,
 }
 
-/// Bytes of a text.
+/// The length of each string.
 const TEXT: usize = 512;
 
 impl Payloads {
-    /// Tables that hold about so many bytes of text, both together.
+    /// Sizes the tables so that together they hold about `bytes` of string data.
     pub fn of_bytes(bytes: u64) -> Self {
         Self { rows: (bytes / 2 / TEXT as u64) as usize }
     }
 
-    /// Bytes of text in both tables.
+    /// Returns the total size of the strings in both tables.
     pub fn bytes(&self) -> u64 {
         (self.rows * 2 * TEXT) as u64
     }
 
-    /// Writes the tables `lefts` and `rights`, whose keys go up in one and down in the other.
+    /// Writes the tables `lefts` and `rights`. The keys ascend in the first and descend in the second.
     pub fn write(&self, folder: &Path) {
         let mut rows = Rows::new(23);
         for table in ["lefts", "rights"] {
@@ -226,7 +231,7 @@ impl Payloads {
         }
     }
 
-    /// The job that joins them; it prepares a row for each key.
+    /// Returns the job file that joins the tables. The job prepares one row per key.
     pub fn job(&self) -> String {
         let rows = self.rows;
         format!(
@@ -245,7 +250,7 @@ checks:
     }
 }
 
-/// A text of letters, 6 bits each.
+/// Returns a random ASCII string with 6 bits of entropy per character.
 fn text(rows: &mut Rows) -> String {
     let mut bytes = Vec::with_capacity(TEXT);
     while bytes.len() < TEXT {

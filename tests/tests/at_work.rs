@@ -1,4 +1,6 @@
-//! A model after `publish`, with real processes. Figures and protocols beside other people's libraries are in `python/tests`.
+//! End-to-end tests of models in production: promotion, serving, triggers, alerts and garbage collection.
+//!
+//! The tests that compare drift metrics and serving protocols with third-party libraries are in `python/tests`.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod cleaning;
@@ -18,7 +20,7 @@ use sheaf_tests::{Cluster, Setup, write_parts};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
 
-/// A small job over `data/`.
+/// Returns a small job over `data/`, with `more` appended.
 fn job(name: &str, more: &str) -> String {
     format!(
         "version: 1\nname: {name}\ntables: {{rows: data/}}\ncolumns: {{target: label, key: id, ignore: [price, part]}}\nsplit: {{test: 0.3}}\n\
@@ -26,17 +28,17 @@ fn job(name: &str, more: &str) -> String {
     )
 }
 
-/// One worker, rows in `data/`, and a coordinator that looks often.
+/// Starts a cluster with one worker, rows in `data/`, and a short trigger polling interval.
 fn cluster(more: &[&str]) -> Cluster {
     let cluster = Cluster::start(Path::new(PROGRAM), Setup::workers(1).coordinator(&[&["--poll-every", "100ms"], more].concat()));
     write_parts(&cluster.folder().join("data"), 5, 3000);
     cluster
 }
 
-/// What the end of a coordinator or a worker makes others say.
+/// Fragments of the warnings that are expected when a coordinator or a worker is killed.
 const CRASHES: &[&str] = &["crashing, as", "not in the cluster", " lost", "disconnected", "gave", " failed", "computed alone"];
 
-/// Waits for a condition, and leaves the processor to those who bring it about.
+/// Polls `condition` until it returns a value, sleeping between attempts.
 #[track_caller]
 fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let began = std::time::Instant::now();
@@ -49,12 +51,12 @@ fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// The words of a command.
+/// Splits a command line into arguments.
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-/// A webhook on this machine.
+/// A mock webhook receiver on loopback.
 #[derive(Default)]
 struct Hook {
     url: String,
@@ -70,7 +72,7 @@ impl Hook {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let hook = Arc::new(Self { url: format!("http://{}/s3cret", listener.local_addr().unwrap()), ..Self::default() });
         let own = Arc::clone(&hook);
-        // A caller may be killed in the middle.
+        // Ignore broken requests, because a sender may be killed in the middle of one.
         std::thread::spawn(move || listener.incoming().flatten().filter_map(|stream| own.take(&stream)).count());
         hook
     }
@@ -92,7 +94,7 @@ impl Hook {
         write!(stream, "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").ok()
     }
 
-    /// The first alert of a kind.
+    /// Returns the first received alert with this event type.
     fn alert(&self, event: &str) -> Option<Value> {
         self.taken.lock().unwrap().iter().find(|alert| alert["event"] == event).cloned()
     }

@@ -1,12 +1,12 @@
-//! Bad input: each case ends soon with its documented exit code and a message that names the place and
-//! the remedy; nothing is published and no process is left.
+//! Invalid input: each case fails quickly with its documented exit code and a message that gives the location and the
+//! fix. No model is published and no process is left running.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::time::Duration;
 
 use sheaf_tests::{Rows, Sheaf, write_parts, write_table};
 
-/// A sound job; each case breaks one thing.
+/// A valid job. Each case breaks one part of it.
 const SOUND: &str = "version: 1
 name: bad
 tables: {rows: data/}
@@ -33,18 +33,18 @@ fn refused(sheaf: &Sheaf, job: &str, code: i32, said: &[&str]) {
     let text = &outcome.stderr;
     assert_eq!(outcome.code, code, "{outcome:?}");
     for part in said {
-        assert!(text.contains(part), "`{part}` is not said:\n{text}");
+        assert!(text.contains(part), "`{part}` is missing from:\n{text}");
     }
     assert!(outcome.took < Duration::from_secs(10), "it took {:?}", outcome.took);
     assert!(!sheaf.folder().join(".sheaf/models").exists(), "something was published");
     for pid in std::fs::read_to_string(sheaf.folder().join("pids")).unwrap_or_default().lines() {
-        assert!(!sheaf_tests::process::alive(pid.parse().unwrap()), "worker {pid} is left");
+        assert!(!sheaf_tests::process::alive(pid.parse().unwrap()), "worker {pid} is still running");
     }
 }
 
 fn broken(from: &str, to: &str) -> String {
     let job = SOUND.replacen(from, to, 1);
-    assert_ne!(job, SOUND, "`{from}` is not in the sound job");
+    assert_ne!(job, SOUND, "`{from}` is not in the valid job");
     job
 }
 
@@ -181,7 +181,7 @@ fn nothing_outside_the_roots_is_read() {
     }
 }
 
-/// Places outside the allowed folders, or that read as such in one way or another.
+/// Paths outside the allowed directories, directly or through traversal, encoding, symlinks or globs.
 const OUTSIDE: [&str; 9] = [
     "/etc/passwd",
     "file:///etc/passwd",
@@ -221,7 +221,7 @@ fn nothing_outside_the_roots_is_written() {
     for (path, section) in OUTSIDE.into_iter().chain([".", "/", "link", "../beside"]).zip(sections) {
         refused(&sheaf, &format!("{SOUND}{section}: \"{path}\"}}\n"), 2, &["job.yaml:12"]);
     }
-    // Nor what somebody else has put there.
+    // A directory with files that Sheaf did not write is not replaced either.
     sheaf.write("job/mine/notes.txt", "keep me");
     refused(&sheaf, &format!("{SOUND}write: {{prepared: mine/}}\n"), 2, &["not replaced", "job.yaml:12"]);
     assert_eq!(std::fs::read_to_string(sheaf.folder().join("job/mine/notes.txt")).unwrap(), "keep me");

@@ -1,5 +1,5 @@
-//! A cluster by hand: `sheaf coordinator`, `sheaf worker --join`, `sheaf submit` and what people do to jobs,
-//! with the exit codes that scripts rely on.
+//! Standalone cluster: `sheaf coordinator`, `sheaf worker --join`, `sheaf submit` and the job management commands, with
+//! the exit codes that scripts rely on.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::os::unix::fs::PermissionsExt as _;
@@ -17,7 +17,7 @@ use sheaf_tests::{Cluster, Setup, Sheaf, write_parts};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
 
-/// A job over seven files that ends after some steps.
+/// Returns a job over seven files that trains for at most `iterations` iterations.
 fn job(name: &str, iterations: u32) -> String {
     format!(
         "version: 1
@@ -43,7 +43,7 @@ fn cluster(setup: Setup, rows: usize) -> Cluster {
     let cluster = Cluster::start(Path::new(PROGRAM), setup);
     write_parts(&cluster.folder().join("data"), 5, rows);
     cluster.write("job.yaml", &job("by-hand", 30));
-    // With paranoid workers this takes longer than any test.
+    // With paranoid workers, this job outlasts any test.
     cluster.write("endless.yaml", &job("endless", 1_000_000));
     cluster
 }
@@ -51,10 +51,10 @@ fn cluster(setup: Setup, rows: usize) -> Cluster {
 #[track_caller]
 fn exits(outcome: &Outcome, code: i32, part: &str) {
     assert_eq!(outcome.code, code, "{outcome:?}");
-    assert!(outcome.stderr.contains(part), "`{part}` is not said:\n{outcome:?}");
+    assert!(outcome.stderr.contains(part), "`{part}` is missing from:\n{outcome:?}");
 }
 
-/// Starts a command whose output is read while it runs.
+/// Starts a command with its standard error redirected to `log_file`, so that it can be read while the command runs.
 fn start(cluster: &Cluster, arguments: &[&str], said: &Path) -> (Child, Instant) {
     let mut command = cluster.command(arguments);
     command.stdout(Stdio::piped()).stderr(std::fs::File::create(said).unwrap());
@@ -69,7 +69,7 @@ fn text(file: &Path) -> String {
     std::fs::read_to_string(file).unwrap_or_default()
 }
 
-/// Submits and gives the id.
+/// Submits a job and returns its ID.
 fn submitted(cluster: &Cluster, arguments: &[&str]) -> String {
     let outcome = cluster.run(&[&["submit"], arguments].concat()).succeeded();
     let id = outcome.stdout.trim().to_owned();
@@ -86,13 +86,13 @@ fn a_job_by_hand_is_the_job_of_run() {
     assert!(watched.stderr.contains("estimate: 3,000 rows before filters"), "{}", watched.stderr);
     assert!(watched.stderr.contains("train (logistic_regression): done in"), "{}", watched.stderr);
 
-    // Waiting says the same without progress.
+    // `--wait` prints the same result, but no progress.
     let waited = cluster.run(&["submit", "job.yaml", "--wait", "-o", "json", "--name", "other"]).succeeded();
     assert_eq!(waited.sha256(), here);
     assert!(!waited.stderr.contains("train"), "{}", waited.stderr);
     listings(&cluster);
     ids(&cluster);
-    // What may be read is the cluster's to say, not this command's.
+    // The cluster, not the submitting command, determines which paths may be read.
     cluster.write("outside.yaml", &job("outside", 1).replace("data/", "/etc/"));
     let outside = cluster.run(&["submit", "outside.yaml"]);
     exits(&outside, 2, "the coordinator and its workers have to be started with `--allow`");
@@ -100,7 +100,7 @@ fn a_job_by_hand_is_the_job_of_run() {
     drained(cluster);
 }
 
-/// Every listing is a table for people and JSON for programs.
+/// Checks the table and JSON output of the listing commands.
 fn listings(cluster: &Cluster) {
     let jobs = cluster.run(&["jobs", "list", "-o", "json"]).succeeded().json();
     let names: Vec<&str> = jobs.as_array().unwrap().iter().map(|job| job["name"].as_str().unwrap()).collect();
@@ -140,7 +140,7 @@ fn listings(cluster: &Cluster) {
     assert!(!contexts.to_string().contains("secret\":\"") && contexts[0]["proof"] == "secret");
 }
 
-/// Ids may be shortened; what is unclear or unknown is said, with its exit code.
+/// Checks abbreviated job IDs, and the errors and exit codes for ambiguous or unknown ones.
 fn ids(cluster: &Cluster) {
     let jobs = cluster.run(&["jobs", "list", "-o", "json"]).succeeded().json();
     let (one, other) = (jobs[0]["job"].as_str().unwrap(), jobs[1]["job"].as_str().unwrap());
@@ -161,7 +161,7 @@ fn ids(cluster: &Cluster) {
     assert_eq!(cluster.run(&["jobs", "cancel", one, "-o", "json"]).succeeded().json()["was"], "succeeded");
 }
 
-/// A drained worker ends with 0, and the others go on.
+/// Checks that a drained worker exits with 0 and that the other worker keeps running jobs.
 fn drained(mut cluster: Cluster) {
     let gone = cluster.run(&["cluster", "drain", "1", "--wait", "--timeout", "1m", "-o", "json"]).succeeded();
     assert_eq!(gone.json()["state"], "gone");
@@ -191,7 +191,7 @@ fn jobs_are_left_taken_up_cancelled_and_tried_again() {
     let id = said.lines().next().unwrap().strip_prefix("job ").unwrap().to_owned();
     assert!(said.contains(&format!("`sheaf jobs watch {id}` attaches again")), "{said}");
 
-    // The same key is the same job; another order under it is refused.
+    // The same idempotency key returns the same job. A different job with that key is rejected.
     assert_eq!(submitted(&cluster, &["endless.yaml", "--key", "night"]), id);
     exits(&cluster.run(&["submit", "job.yaml", "--key", "night"]), 2, "belongs to job");
     exits(&cluster.run(&["jobs", "watch", &id, "--timeout", "200ms"]), 7, "the job goes on");
@@ -200,7 +200,7 @@ fn jobs_are_left_taken_up_cancelled_and_tried_again() {
     assert_eq!(shown["state"], "running", "{shown:#}");
     cluster.run(&["jobs", "show", &id]).succeeded();
 
-    // Who watches sees the end that another gives it.
+    // A watcher sees a cancellation by another client.
     let file = cluster.folder().join("watched.txt");
     let (watching, began) = start(&cluster, &["jobs", "watch", &id], &file);
     wait_for("the watcher's first line", || text(&file).contains("prepare: done").then_some(()));
@@ -223,7 +223,7 @@ fn jobs_are_left_taken_up_cancelled_and_tried_again() {
     cluster.finish();
 }
 
-/// A namespace that may run one job lets its second one wait, and says so.
+/// Checks that the second job in a namespace with a limit of one job waits, and that the reason is shown.
 fn limited(cluster: &mut Cluster) {
     let submit = |cluster: &Cluster| submitted(cluster, &["endless.yaml", "--namespace", "team", "--param", "rate=2", "-q"]);
     let (first, second) = (submit(cluster), submit(cluster));
@@ -261,7 +261,7 @@ fn a_watcher_survives_the_coordinators_restart() {
         assert_eq!(said.matches(&format!("{phase}: done")).count(), 1, "{phase} is shown once:\n{said}");
     }
 
-    // What happened is still known after one more restart.
+    // The job's log and result survive another restart.
     let id = said.lines().next().unwrap().strip_prefix("job ").unwrap().to_owned();
     cluster.kill_coordinator();
     cluster.start_coordinator();
@@ -321,7 +321,7 @@ fn a_cluster_that_cannot_be_reached_or_does_not_know_us() {
     exits(&finish(lost), 2, "no cluster is known");
     exits(&cluster.run(&["jobs", "list", "--context", "prod"]), 3, "context `prod` not found");
 
-    // A port where nobody listens: known at once.
+    // Connecting to a closed port fails immediately.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     for arguments in [&["jobs", "list"][..], &["submit", "job.yaml"], &["cluster", "status"]] {
         let mut command = cluster.command(arguments);
@@ -339,12 +339,12 @@ fn a_cluster_that_cannot_be_reached_or_does_not_know_us() {
     cluster.finish();
 }
 
-/// A coordinator that is killed when the test is over, whatever its end.
+/// A coordinator process that is killed on drop, even if the test fails.
 struct Alone(Child);
 
 impl Drop for Alone {
     fn drop(&mut self) {
-        // One that has ended already is what we want.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -377,7 +377,7 @@ fn one_user_of_one_machine_needs_no_settings() {
     assert_eq!(first.0.wait().unwrap().code(), Some(0), "{}", text(&sheaf.folder().join("coordinator.log")));
     assert_eq!(status().code, 5);
 
-    // Started again it is the same cluster: whoever knew it, knows it.
+    // After a restart, the cluster has the same secret, so existing clients still work.
     std::fs::remove_file(sheaf.folder().join("address")).unwrap();
     let _second = start();
     address();
@@ -438,14 +438,14 @@ fn completions_and_manual_pages_come_for_every_command() {
     assert!(sheaf.run(&["man"]).succeeded().stdout.contains(".TH sheaf 1"));
 }
 
-/// All commands that the help shows, each with an example in its own help.
+/// Recursively lists the subcommands of `parent`, and checks that the help of each has an example.
 fn commands(sheaf: &Sheaf, above: &[String]) -> Vec<Vec<String>> {
     let mut arguments: Vec<&str> = above.iter().map(String::as_str).collect();
     arguments.push("--help");
     let help = sheaf.run(&arguments).succeeded().stdout;
     assert!(help.contains("Example"), "no example:\n{help}");
     let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| line.starts_with("  "));
-    // Descriptions that go on are indented further than names.
+    // Wrapped descriptions are indented further than command names.
     let names = listed.filter(|line| !line.starts_with("   ")).filter_map(|line| line.split_whitespace().next());
     let mut found = Vec::new();
     for name in names.filter(|name| *name != "help") {

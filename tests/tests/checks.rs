@@ -1,11 +1,12 @@
-//! Checks through whole jobs: features that have seen the future are found and named, and queries that find nothing pass.
+//! Data checks in complete jobs: look-ahead leakage, SQL checks, foreign keys and freshness.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fmt::Write as _;
 
 use sheaf_tests::process::Sheaf;
 
-/// Features in the user's own SQL. `OPENED` is the condition that is easily forgotten.
+/// A job with features in handwritten SQL. `OPENED` is a placeholder for the predicate that prevents leakage and is
+/// easy to forget.
 const JOB: &str = "version: 1
 name: churn
 tables:
@@ -62,7 +63,7 @@ fn a_feature_that_saw_the_future_is_named() {
     let share = format!("in {count} of 240 rows ({:.2} %)", 100.0 * f64::from(count) / 240.0);
     assert!((1..240).contains(&count) && failed.stderr.contains(&share), "{said}");
     let is_example = |line: &str| line.contains("2026-0") && line.contains(" → ");
-    assert!(said.lines().any(is_example), "a row with its value then and now: {said}");
+    assert!(said.lines().any(is_example), "expected an example row with both of its values: {said}");
 }
 
 /// One seed; the long form is `SHEAF_SEEDS=50 cargo test -p sheaf-tests raise_no_alarm -- --ignored`.
@@ -76,7 +77,7 @@ fn examples_without_a_leak_raise_no_alarm() {
         for (name, rows, job, more) in [churn, demand] {
             let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
             sheaf.run(&["data", "generate", name, "--rows", rows, "--seed", &seed, "--out", "data", "--quiet"]).succeeded();
-            // Up to its checks: nothing need be trained.
+            // Cut the job off after its checks, because no training is needed.
             sheaf.write("job.yaml", &format!("{}{more}\n", job.split_once("\nsplit:").unwrap().0));
             let result = sheaf.run_job("job.yaml", "store", &["--workers", "1"]).json();
             let check = result["checks"].as_array().unwrap().iter().find(|check| check["name"] == "no_look_ahead").unwrap();

@@ -1,5 +1,5 @@
-//! The demos over several tables, from generated data to predictions: joins, windows and aggregates on worker processes
-//! give the same model and the same predictions whatever their number, threads and memory. And the examples with data.
+//! Demos and examples, from data to predictions. Joins, windows and aggregates must give the same model and predictions
+//! for any number of workers and threads and any memory limit.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ fn demo(sheaf: &Sheaf, name: &str, rows: &str, shape: &Shape) -> Value {
     shape.run(sheaf, &["demo", name, "--rows", rows, "-o", "json", "--quiet"]).succeeded().json()
 }
 
-/// The bytes of the predictions, by file.
+/// Returns the content of each prediction file.
 fn scored(sheaf: &Sheaf, name: &str) -> BTreeMap<String, Vec<u8>> {
     let folder = sheaf.folder().join("sheaf-demo").join(name).join("scored");
     let files = std::fs::read_dir(&folder).unwrap_or_else(|e| panic!("{}: {e}", folder.display()));
@@ -28,7 +28,7 @@ fn file_name(path: &Path) -> String {
     path.file_name().unwrap().to_string_lossy().into_owned()
 }
 
-/// Runs a demo on one and on three workers and compares; what the first gave.
+/// Runs a demo on one and on three workers, checks that the results are identical, and returns the first.
 fn same_on_one_and_three(name: &str, rows: &str) -> Value {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let shapes = Shape::two();
@@ -49,10 +49,11 @@ fn diabetes_risk_runs_from_five_tables_to_predictions() {
     let result = same_on_one_and_three("diabetes-risk", "6000");
     assert_eq!(result["rows"]["prepared"], 6_000);
     let auc = result["metrics"]["test"]["auc"].as_f64().unwrap();
-    // The true risk itself reaches about 0.82, within the noise of some 130 test patients who get diabetes.
+    // The true risk has an AUC of about 0.82. The test set has only about 130 positive patients, so the estimate is
+    // noisy.
     assert!((0.72..0.90).contains(&auc), "{auc}");
     let scored = result["rows"]["scored"].as_u64().unwrap();
-    assert!((4_500..6_000).contains(&scored), "{scored} patients from forty on");
+    assert!((4_500..6_000).contains(&scored), "{scored} patients aged 40 or older");
 }
 
 #[test]
@@ -77,15 +78,17 @@ fn click_logs_learn_from_hashed_categories() {
 #[ignore = "full tier"]
 fn vehicle_sensors_runs_from_windows_to_predictions() {
     let result = same_on_one_and_three("vehicle-sensors", "40000");
-    // What DataFusion alone finds over the same files: a reading has a label if its belt is replaced later.
+    // The expected count comes from plain DataFusion over the same files. A reading has a label if its belt is replaced
+    // later.
     assert_eq!(result["rows"]["prepared"], 30_102);
     assert_eq!(result["rows"]["scored"], 40_000 - 30_102);
-    // scikit-learn on the same rows: Ridge over the same standardised features.
+    // The expected value comes from scikit-learn's `Ridge` on the same rows and standardized features.
     let r2 = result["metrics"]["test"]["r2"].as_f64().unwrap();
     assert!((r2 - 0.7660).abs() < 0.005, "{r2}");
 }
 
-/// One model on clusters of two shapes, and whether features looked ahead.
+/// Checks that a demo passes the look-ahead check and gives the same model on two cluster shapes, and that its leaking
+/// variant fails on `feature` only.
 fn leaks(name: &str, rows: &str, feature: &str) {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let result = demo(&sheaf, name, rows, &Shape::two()[1]);
@@ -113,7 +116,7 @@ fn demand_runs_over_closed_days_and_tells_a_leak() {
     leaks("demand", "40", "usual");
 }
 
-/// The folder of an example, with its data.
+/// Copies an example and its data to a new test directory.
 fn example(name: &str) -> Sheaf {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples").join(name);
@@ -159,7 +162,7 @@ fn digits_are_told_apart() {
     let accuracy = metrics["accuracy"].as_f64().unwrap();
     assert!((0.935..0.985).contains(&accuracy), "{metrics}");
     assert!(metrics["auc_ovr"].as_f64().unwrap() > 0.995 && metrics["log_loss"].as_f64().unwrap() < 0.26, "{metrics}");
-    // Every test row is somewhere in the matrix, and those on its diagonal are right.
+    // The confusion matrix counts every test row, and its diagonal gives the accuracy.
     let confusion = &one["confusion"]["test"];
     let counts: Vec<Vec<f64>> = confusion["counts"].as_array().unwrap().iter().map(numbers).collect();
     let (all, right): (f64, f64) = (counts.iter().flatten().sum(), (0..10).map(|i| counts[i][i]).sum());
@@ -171,7 +174,7 @@ fn digits_are_told_apart() {
     let card = sheaf.run(&["models", "show", "digits@1", "--store", "store"]).succeeded().stdout;
     assert!(card.contains("test rows by class") && card.contains("confusion of test rows"), "{card}");
     predictions_of_digits(&sheaf);
-    // Measured again as an existing model, over all rows: a limit that holds and one that does not.
+    // Evaluate the published model on all rows, with one threshold that it meets and one that it violates.
     let again = |limit: f64| {
         let limits = format!("evaluate: {{metrics: [accuracy], limits: {{test.f1_macro: {{min: {limit}}}}}}}");
         sheaf.write("again.yaml", &format!("version: 1\nname: again\nmodel: digits@1\n{limits}\n"));
@@ -193,7 +196,7 @@ fn a_network_reads_digits() {
     assert!(metrics["accuracy"].as_f64().unwrap() >= 0.97, "{metrics}");
 }
 
-/// The digit and its probabilities, by worker processes and without any.
+/// Checks the predicted digits and their probabilities, with and without worker processes.
 fn predictions_of_digits(sheaf: &Sheaf) {
     let predict = |to: &str, more: &[&str]| {
         let mut arguments = vec!["predict", "digits@1", "--table", "images=data/digits.parquet", "--to", to, "--store", "store"];
@@ -202,7 +205,7 @@ fn predictions_of_digits(sheaf: &Sheaf) {
         std::fs::read(sheaf.folder().join(to).join("part-00000.parquet")).unwrap()
     };
     let local = predict("local", &[]);
-    assert!(local == predict("cluster", &["--workers", "3", "--threads", "1"]), "workers write other bytes");
+    assert!(local == predict("cluster", &["--workers", "3", "--threads", "1"]), "the workers' output differs from the local output");
     let file = File::open(sheaf.folder().join("local/part-00000.parquet")).unwrap();
     let mut rows = 0;
     for batch in ParquetRecordBatchReaderBuilder::try_new(file).unwrap().build().unwrap() {

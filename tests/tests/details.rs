@@ -1,5 +1,7 @@
-//! What predictions say beside themselves: contributions that add up to the score, leaves and stages that belong to
-//! it; the same bytes with and without a cluster, from a job and from the command line.
+//! Optional prediction outputs: feature contributions, leaf indices and staged predictions.
+//!
+//! They must be consistent with the prediction, and byte-identical with and without a cluster, from a job and from the
+//! command line.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use arrow::array::{Array, AsArray, Float64Array, ListArray, RecordBatch};
@@ -44,7 +46,7 @@ fn list(batch: &RecordBatch, name: &str) -> ListArray {
     batch.column_by_name(name).unwrap().as_list::<i32>().clone()
 }
 
-/// The score of every row, from its probability.
+/// Returns the raw score (log-odds) of every row, computed from its probability.
 fn scores(batch: &RecordBatch) -> Vec<f64> {
     numbers(batch, "probability").values().iter().map(|p| (p / (1.0 - p)).ln()).collect()
 }
@@ -69,12 +71,12 @@ fn contributions_leaves_and_stages_belong_to_the_prediction() {
 
     let contributions = FEATURES.map(|feature| numbers(&found, &format!("contribution_{feature}")));
     let base = numbers(&found, "base_value");
-    assert!(base.values().iter().all(|b| b == base.values().first().unwrap()), "one model, one expectation");
+    assert!(base.values().iter().all(|b| b == base.values().first().unwrap()), "the base value must be the same for all rows");
     for (row, score) in scores(&found).into_iter().enumerate() {
         let sum: f64 = base.value(row) + contributions.iter().map(|c| c.value(row)).sum::<f64>();
         assert!((sum - score).abs() < 1e-9, "row {row}: {sum} {score}");
     }
-    assert!(contributions[0].values().iter().any(|c| c.abs() > 0.1), "the amount decides much");
+    assert!(contributions[0].values().iter().any(|c| c.abs() > 0.1), "`amount` should have large contributions");
 
     let (leaves, stages, probability) = (list(&found, "leaf"), list(&found, "staged_prediction"), numbers(&found, "probability"));
     for row in 0..found.num_rows() {
@@ -85,21 +87,21 @@ fn contributions_leaves_and_stages_belong_to_the_prediction() {
         assert_eq!(last.to_bits(), probability.value(row).to_bits(), "row {row}");
     }
 
-    // The command line: the same bytes without any cluster, and fewer of the details.
+    // `sheaf predict` writes the same bytes without a cluster, and can limit the details.
     let predict = |to: &str, more: &[&str]| {
         let arguments = ["predict", "boosted@latest", "--table", "rows=new/", "--to", to, "--quiet"];
         sheaf.run(&[&arguments[..], more].concat()).succeeded();
         sheaf.folder().join(to)
     };
     let local = predict("local", &["--explain", "--leaves", "--staged"]);
-    assert!(bytes(&local) == all[0], "`sheaf predict` writes other bytes than the job");
+    assert!(bytes(&local) == all[0], "the output of `sheaf predict` differs from the job's");
     let cluster = predict("cluster", &["--explain=2", "--staged=5", "--workers", "2", "--threads", "1"]);
     let some = predict("some", &["--explain=2", "--staged=5"]);
     assert!(bytes(&some) == bytes(&cluster), "with and without a cluster");
     largest_are_the_largest(&found, &rows(&some));
 }
 
-/// Lists of two contributions and every fifth stage, beside all of them.
+/// Compares the two largest contributions and every fifth stage in `some` with the complete output in `all`.
 fn largest_are_the_largest(all: &RecordBatch, some: &RecordBatch) {
     let expected = ["id", "prediction", "probability", "contributions", "contribution_rest", "base_value", "staged_prediction"];
     assert_eq!(names(some), expected);

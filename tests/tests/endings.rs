@@ -1,5 +1,7 @@
-//! Endings: a deadline, an interrupt, workers that cannot live, a killed parent. Each ends soon with its exit
-//! code; nothing is published, no process is left, and no folder for long. And what is no ending: the death of all workers.
+//! Termination of `sheaf run`: a deadline, an interrupt, workers that cannot start, and a killed parent process.
+//!
+//! Each case exits quickly with its exit code, publishes nothing, and leaves no process behind. Temporary directories
+//! are removed by the next process. Killing all workers, in contrast, does not end the job.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::{Path, PathBuf};
@@ -9,7 +11,7 @@ use std::time::Instant;
 use sheaf_tests::process::{alive, collect, wait_for};
 use sheaf_tests::{CURVES, FEATURES, Outcome, Sheaf, job_text, write_parts};
 
-/// Paranoid workers read dropped shards again in every step, so that this takes many seconds.
+/// Returns a job that takes many seconds, because paranoid workers reload the shards that they drop in every step.
 fn slow(iterations: u32) -> String {
     let parameters = format!("solver: lbfgs, l2: 0.0000001, tolerance: 0.000000000000001, max_iterations: {iterations}");
     job_text("slow", &format!("{CURVES}{FEATURES}"), &parameters)
@@ -43,10 +45,10 @@ fn workers(sheaf: &Sheaf) -> Vec<u32> {
 fn ended(sheaf: &Sheaf, outcome: &Outcome, code: i32, part: &str) {
     let said = said(sheaf);
     assert_eq!(outcome.code, code, "{said}");
-    assert!(said.contains(part), "`{part}` is not said:\n{said}");
+    assert!(said.contains(part), "`{part}` is missing from:\n{said}");
     assert!(!sheaf.folder().join(".sheaf/models").exists(), "something was published");
     for pid in workers(sheaf) {
-        assert!(!alive(pid), "worker {pid} is left");
+        assert!(!alive(pid), "worker {pid} is still running");
     }
 }
 
@@ -92,7 +94,7 @@ fn all_workers_are_killed_twice_and_the_model_is_the_same() {
     assert_eq!(outcome.code, 0, "{}", said(&sheaf));
     assert_eq!(outcome.sha256(), expected);
     for pid in workers(&sheaf) {
-        assert!(!alive(pid), "worker {pid} is left");
+        assert!(!alive(pid), "worker {pid} is still running");
     }
 }
 
@@ -110,14 +112,14 @@ fn workers_end_with_the_run_that_started_them() {
     let (child, began) = start(&sheaf, &[]);
     wait_for("the first phase", || said(&sheaf).contains("prepare: done").then_some(()));
     let left = workers(&sheaf);
-    // One that is stopped cannot look around for itself.
+    // A suspended worker cannot watch its parent, so the kernel has to kill it.
     Command::new("kill").args(["-STOP", &left[0].to_string()]).status().unwrap();
     Command::new("kill").args(["-9", &child.id().to_string()]).status().unwrap();
     collect(child, began);
     wait_for("the workers to end", || left.iter().all(|pid| !alive(*pid)).then_some(()));
 }
 
-/// A worker that finds no coordinator, once it has made its folders below `temporary`.
+/// Starts a worker without a coordinator, and waits until it has created its directories under `temporary`.
 fn waiting_worker(sheaf: &Sheaf, temporary: &Path) -> Child {
     let mut command = sheaf.command(&["worker", "--join", "127.0.0.1:1"]);
     command.env("SHEAF_SECRET", "00".repeat(32)).env("SHEAF_CONFIG_DIR", sheaf.folder()).env("TMPDIR", temporary);
@@ -127,7 +129,8 @@ fn waiting_worker(sheaf: &Sheaf, temporary: &Path) -> Child {
     child
 }
 
-/// The folders of processes below `temporary`; where workers find each other is nobody's own.
+/// Lists the per-process directories under `temporary`. The shared `sheaf-exchange-` directory belongs to no process
+/// and is skipped.
 fn scratch(temporary: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(temporary).unwrap().map(|entry| entry.unwrap().path());
     let mut folders: Vec<_> = entries.filter(|path| !path.to_string_lossy().contains("sheaf-exchange-")).collect();

@@ -1,5 +1,7 @@
-//! Eyes: a coordinator and two workers by hand, looked at from outside. What `/metrics` counts agrees with what
-//! the job says, `/readyz` knows who has lost whom, health answers, and every log line is JSON without a secret.
+//! Observability of a standalone cluster: metrics, readiness, gRPC health checks and logs.
+//!
+//! The counters in `/metrics` must match the job's result, `/readyz` must report a lost coordinator and draining, and
+//! every log line must be JSON without the secret.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeSet;
@@ -22,7 +24,7 @@ const SECRET: &str = "c0ffee00c0ffee00c0ffee00c0ffee00c0ffee00c0ffee00c0ffee00c0
 
 const PARAMETERS: &str = "solver: lbfgs, l2: 0.000001, tolerance: 0.000000000001, max_iterations: 60";
 
-/// Processes of the test; those that still run are killed, also by a panic.
+/// The test's child processes. Those still running are killed on drop, even after a panic.
 struct Processes<'s> {
     sheaf: &'s Sheaf,
     running: Vec<(String, Child)>,
@@ -41,11 +43,11 @@ impl Processes<'_> {
         assert!(Command::new("kill").args([signal, &child.id().to_string()]).status().unwrap().success());
     }
 
-    /// Its exit code, when it has ended.
+    /// Waits for a process and returns its exit code.
     fn wait(&mut self, name: &str) -> Option<i32> {
         let at = self.running.iter().position(|(known, _)| known == name).unwrap();
         let child = &mut self.running[at].1;
-        let status = wait_for("its end", || child.try_wait().unwrap());
+        let status = wait_for("the process to exit", || child.try_wait().unwrap());
         drop(self.running.remove(at));
         status.code()
     }
@@ -54,7 +56,7 @@ impl Processes<'_> {
 impl Drop for Processes<'_> {
     fn drop(&mut self) {
         for (name, child) in &mut self.running {
-            // One that has ended already is what we want.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
             if std::thread::panicking() {
@@ -66,7 +68,7 @@ impl Drop for Processes<'_> {
 
 fn with_environment(sheaf: &Sheaf, arguments: &[&str]) -> Command {
     let mut command = sheaf.command(arguments);
-    // The context that the coordinator saves must not meet the user's own.
+    // Keep the context that the coordinator saves out of the user's own configuration.
     command.env("SHEAF_SECRET", SECRET).env("HOME", sheaf.folder()).env("XDG_CONFIG_HOME", sheaf.folder().join("config"));
     command
 }
@@ -79,7 +81,7 @@ fn log(sheaf: &Sheaf, name: &str) -> String {
     std::fs::read_to_string(log_file(sheaf, name)).unwrap_or_default()
 }
 
-/// Status and body of a page; `None` while nobody listens.
+/// Returns the status and body of an HTTP GET, or `None` if the server is not listening.
 fn page(address: &str, path: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(address).ok()?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").ok()?;
@@ -95,19 +97,19 @@ fn metrics(address: &str) -> String {
     text
 }
 
-/// The value of one series.
+/// Returns the value of one series.
 #[track_caller]
 fn value(text: &str, series: &str) -> f64 {
     let found = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     found.unwrap_or_else(|| panic!("{series} is not in\n{text}")).parse().unwrap()
 }
 
-/// Names of all metrics that a page has.
+/// Returns the names of all metrics in a `/metrics` response.
 fn shown(text: &str) -> BTreeSet<String> {
     text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).map(str::to_owned).collect()
 }
 
-/// Names of all metrics in the documentation, below a heading.
+/// Returns the names of the metrics that the documentation lists under `heading`.
 fn documented(heading: &str) -> BTreeSet<String> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("docs/reference/metrics.md");
     let text = std::fs::read_to_string(file).unwrap();
@@ -116,7 +118,7 @@ fn documented(heading: &str) -> BTreeSet<String> {
     section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).map(str::to_owned).collect()
 }
 
-/// The admin port of a worker, which took a free one, as its log says.
+/// Reads the address of a worker's admin server from its log.
 fn admin_of(sheaf: &Sheaf, name: &str) -> String {
     wait_for("the admin port", || {
         let lines = log(sheaf, name);
@@ -155,7 +157,8 @@ fn serving(address: &str) {
     });
 }
 
-/// Starts a coordinator and these workers; gives its address, and the admin ports of all, its own first.
+/// Starts a coordinator and these workers. Returns the coordinator's address and all admin addresses, the coordinator's
+/// first.
 fn start(processes: &mut Processes<'_>, workers: &[&str]) -> (String, Vec<String>) {
     let sheaf = processes.sheaf;
     std::fs::create_dir_all(sheaf.folder().join("data")).unwrap();
@@ -171,7 +174,7 @@ fn start(processes: &mut Processes<'_>, workers: &[&str]) -> (String, Vec<String
     }
     let admins: Vec<String> = std::iter::once(admin).chain(workers.iter().map(|name| admin_of(sheaf, name))).collect();
     for address in &admins {
-        wait_for("everybody to be ready", || ready(address));
+        wait_for("all processes to be ready", || ready(address));
         assert_eq!(page(address, "/livez").unwrap().0, 200);
     }
     (address, admins)
@@ -190,7 +193,7 @@ fn a_cluster_seen_from_outside() {
 
     let submitted = finish(with_environment(&sheaf, &["submit", "job.yaml", "--addr", &address, "-q"])).succeeded();
     let job = submitted.stdout.trim().to_owned();
-    // While it runs, or just after on a quick machine: steps are counted, the job's own split of time is there.
+    // While the job runs (or just after it, on a fast machine), steps are counted and its timings are available.
     wait_for("a step", || (value(&metrics(admin), "sheaf_steps_total") > 0.0).then_some(()));
     let under_way = json(&sheaf, &["jobs", "show", &job, "--addr", &address, "-o", "json"]);
     let top = json(&sheaf, &["top", "--once", "-o", "json", "--addr", &address]);
@@ -209,7 +212,7 @@ fn a_cluster_seen_from_outside() {
     counters_agree(&ended["result"]["work"], &metrics(admin), &admins.map(|address| metrics(address)));
     names_are_documented(&metrics(admin), &metrics(admins[0]));
 
-    // Who has lost its coordinator is alive and not ready, and says why.
+    // A worker that has lost its coordinator is live but not ready, and reports the reason.
     processes.signal("coordinator", "-KILL");
     assert_eq!(processes.wait("coordinator"), None);
     for address in admins {
@@ -224,7 +227,7 @@ fn a_cluster_seen_from_outside() {
     }
 }
 
-/// What a probe is told of a process that drains: it is alive, and gets no more work.
+/// Checks that a draining process is live but not ready, for the given reason.
 #[track_caller]
 fn drains(address: &str, why: &str) {
     let (_, said) = wait_for("it to drain", || page(address, "/readyz").filter(|(status, _)| *status == 503));
@@ -238,14 +241,14 @@ fn who_drains_is_not_ready() {
     let mut processes = Processes { sheaf: &sheaf, running: Vec::new() };
     let (address, admins) = start(&mut processes, &["worker-1"]);
 
-    // A coordinator that is held up keeps the worker from leaving at once.
+    // Suspend the coordinator, so that the worker cannot finish draining immediately.
     processes.signal("coordinator", "-STOP");
     processes.signal("worker-1", "-TERM");
     drains(&admins[1], "it is draining");
     processes.signal("coordinator", "-CONT");
     assert_eq!(processes.wait("worker-1"), Some(0));
 
-    // Somebody who watches keeps the coordinator for as long as it waits for open calls.
+    // An open health watch keeps the coordinator running while it waits for open calls to finish.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     runtime.block_on(async {
         let target = Target { address, trust: Trust::Secret(Secret::given(SECRET)) };
@@ -260,7 +263,7 @@ fn who_drains_is_not_ready() {
     assert_eq!(processes.wait("coordinator"), Some(0));
 }
 
-/// What the coordinator and the workers counted is what the job's result says.
+/// Checks that the counters of the coordinator and the workers match the job's result.
 fn counters_agree(work: &Value, coordinator: &str, workers: &[String; 2]) {
     let steps = sum(work, |phase| phase["steps"]["count"].as_f64().unwrap());
     let rows = sum(work, |phase| phase["rows"].as_f64().unwrap());
@@ -277,13 +280,13 @@ fn counters_agree(work: &Value, coordinator: &str, workers: &[String; 2]) {
     assert_eq!(value(coordinator, "sheaf_job_queue_wait_seconds_count"), 1.0);
     assert!(value(coordinator, "sheaf_log_writes_total") > 5.0);
     let over = |series: &str| workers.iter().map(|text| value(text, series)).sum::<f64>();
-    // A straggler's answer may come when its stage is over: the worker counts it, the job does not.
+    // A straggler may finish after its stage has ended. The worker then counts the work, but the job does not.
     match value(coordinator, "sheaf_speculative_leases_total") {
         0.0 => assert_eq!((over("sheaf_rows_total"), over("sheaf_read_bytes_total")), (rows, bytes)),
         _ => assert!(over("sheaf_rows_total") >= rows && over("sheaf_read_bytes_total") >= bytes),
     }
     assert_eq!(over("sheaf_joins_total"), 2.0);
-    // Blocks that came too late or twice are sent and not taken in.
+    // Late or duplicate blocks are sent but not accepted.
     assert!(over("sheaf_blocks_pushed_total") >= blocks);
     let train = work.as_array().unwrap().iter().find(|phase| phase["phase"] == "train").unwrap();
     for worker in train["workers"].as_object().unwrap().values() {
@@ -294,7 +297,7 @@ fn counters_agree(work: &Value, coordinator: &str, workers: &[String; 2]) {
     assert!(parts.iter().sum::<f64>() <= steps["wall_s"].as_f64().unwrap() * 1.01 + 0.001, "{steps:#}");
 }
 
-/// Every metric that is shown is documented, and every documented one is shown.
+/// Checks that the exported metrics are exactly the documented ones.
 fn names_are_documented(coordinator: &str, worker: &str) {
     let every = documented("Every process");
     let of = |heading: &str| every.union(&documented(heading)).cloned().collect::<BTreeSet<_>>();
@@ -302,7 +305,8 @@ fn names_are_documented(coordinator: &str, worker: &str) {
     assert_eq!(shown(worker), of("Worker"));
 }
 
-/// Every line is JSON with the usual keys, some carry the job, none the secret.
+/// Checks that every log line is JSON with the standard keys, that lines about the job have a `job` field, and that
+/// none contains the secret.
 fn logs_are_json(log: &str, name: &str, job: &str) {
     assert!(!log.contains(SECRET), "the secret is in the log of {name}");
     let lines: Vec<Value> =

@@ -1,5 +1,7 @@
-//! The fault matrix in its short form: real processes, each row with the undisturbed run's model and the
-//! evidence that the fault hit what it should. Figures and long forms: docs/operations/reliability.md.
+//! Fault injection: the short form of the fault matrix, with real processes.
+//!
+//! Each row checks that the model equals that of an undisturbed run, and that the fault actually hit its target.
+//! `docs/operations/reliability.md` has the measurements and the long forms.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -16,7 +18,7 @@ fn short(row: Row) {
     println!("{}: {:.1} s", std::thread::current().name().unwrap_or_default(), began.elapsed().as_secs_f64());
 }
 
-/// Runs rows at the same time: for those that wait longer than they compute.
+/// Runs rows concurrently. Use this for rows that mostly wait.
 fn together(rows: &[(&str, Row)]) {
     std::thread::scope(|scope| {
         let spawn = |(name, row): &(&str, Row)| {
@@ -39,7 +41,7 @@ fn row_3_a_coordinator_killed_in_every_phase() {
     short(coordinator::killed_in_every_phase);
 }
 
-/// A deadline, keep-alives that nobody answers, and delays.
+/// These rows mostly wait: for a deadline, for keep-alive timeouts, and for network delays.
 #[test]
 #[ignore = "full tier"]
 fn row_4_no_worker_left_row_8_a_worker_cut_off_and_silent_row_9_a_slow_and_lossy_network() {

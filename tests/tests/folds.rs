@@ -1,5 +1,7 @@
-//! Folds: what each of them says is what a model says that was trained and measured on such rows alone, features fitted anew;
-//! the same on any cluster, through a killed worker and a killed coordinator.
+//! K-fold cross-validation.
+//!
+//! The metrics of each fold must equal those of a separate job on the same rows, with its feature steps refitted. They
+//! must not depend on the cluster shape or on killing a worker or the coordinator.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
@@ -41,7 +43,7 @@ fn sheaf() -> Sheaf {
     sheaf
 }
 
-/// Ids of the rows of a fold.
+/// Returns the IDs of the rows in a fold.
 fn members(fold: u32, folds: u32) -> Vec<i64> {
     let drawn = Folds::new(SEED, "fold", folds);
     let is_in = |id: &i64| {
@@ -52,7 +54,8 @@ fn members(fold: u32, folds: u32) -> Vec<i64> {
     (0..ROWS as i64).filter(is_in).collect()
 }
 
-/// A step that shared what it learnt among folds would be better here than by hand: `shop` tells the label of its own rows.
+/// The target encoding of `shop` leaks the labels of the rows that it was fitted on. If folds shared fitted steps,
+/// their metrics would be better than those of the separate jobs.
 #[test]
 fn a_fold_is_a_model_of_the_others_alone() {
     let sheaf = sheaf();
@@ -102,10 +105,11 @@ fn the_same_folds_for_any_number_of_workers() {
             assert_eq!(run(workers, &["--workers", workers, "--threads", threads]), one, "{name}, {workers} workers");
         }
         assert_eq!(run("small", &["--workers", "2", "--memory", "64KiB"]), one, "{name}, spilled");
-        assert_eq!(run("twice", &["--workers", "2", "--paranoid"]), one, "{name}, asked twice");
+        assert_eq!(run("twice", &["--workers", "2", "--paranoid"]), one, "{name}, paranoid");
         let rounds: Vec<u64> = one.1["iterations"].as_array().unwrap().iter().map(|n| n.as_u64().unwrap()).collect();
         if name == "boosted" {
-            // The final model has no rows to stop by: it has as many trees as the folds had.
+            // The final model has no validation rows for early stopping, so it uses the mean number of trees of the
+            // folds.
             let model = sheaf.run(&["models", "show", "boosted@1", "--store", "1", "-o", "json"]).succeeded().json();
             let mean = (rounds.iter().sum::<u64>() as f64 / 4.0).round() as u64;
             assert_eq!(model["result"]["training"]["iterations"].as_u64(), Some(mean), "{rounds:?}");
@@ -114,7 +118,7 @@ fn the_same_folds_for_any_number_of_workers() {
     }
 }
 
-/// What a result says of folds, model and metrics.
+/// Returns the parts of a job's result that must be reproducible.
 fn essence(shown: &Value) -> [Value; 4] {
     ["folds", "metrics", "training", "rows"].map(|key| shown["result"][key].clone())
 }
@@ -136,11 +140,11 @@ fn folds_go_on_when_a_worker_and_the_coordinator_die() {
     let job = cluster.submit("job.yaml", &[]);
     let expected = cluster.wait_end(&job);
     let hash = cluster.model_of(&expected);
-    // The folds are the first that write checkpoints: several of them have one when the coordinator dies.
+    // The folds write the first checkpoints, so several of them have one when the coordinator crashes.
     cluster.kill_coordinator();
     cluster.start_coordinator_with(&[("SHEAF_CRASH_AT", "after-pointer#12")]);
     let job = cluster.submit("job.yaml", &[]);
-    cluster.until("a crash behind a checkpoint", |cluster| cluster.coordinator().exited());
+    cluster.until("a crash after a checkpoint", |cluster| cluster.coordinator().exited());
     assert!(job.entered("cross-validate") && !job.left("cross-validate"), "{:#?}", job.lines());
     cluster.kill_worker(1);
     cluster.start_worker(1);

@@ -1,5 +1,7 @@
-//! The promise for files of other formats: text, JSON, partition folders and a Delta table with deleted rows give one model for any number
-//! of workers, threads and memory, and through a kill and a join.
+//! Reproducibility across input formats: CSV, JSON, Hive partitions and a Delta table with deleted rows.
+//!
+//! The model must be bit-for-bit identical for any number of workers and threads and any memory limit, and when a
+//! worker is killed or joins.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeSet;
@@ -28,10 +30,10 @@ train: {algorithm: gradient_boosting, objective: squared_error, trees: 12, max_l
 publish: {}
 ";
 
-/// A deletion vector of rows 0 and 9 as the log holds it.
+/// An inline deletion vector for rows 0 and 9, as stored in the Delta log.
 const DELETED: &str = "^Bg9^0rr910000000000iXQKl0rr91000315c8Xg000r9";
 
-/// Writes the tables into a folder; `sheaf` turns Parquet into JSON.
+/// Writes the tables to a directory. `sheaf` is used to convert Parquet to JSON.
 fn write(folder: &Path, sheaf: &Sheaf) {
     write_parts(&folder.join("lake"), 11, ROWS);
     fs::create_dir_all(folder.join("lines")).unwrap();
@@ -41,7 +43,7 @@ fn write(folder: &Path, sheaf: &Sheaf) {
         let sql = format!("SELECT * FROM t WHERE id % 3 = {part} ORDER BY id");
         sheaf.run(&["sql", &sql, "--table", &data, "--workers", "1", "-o", "json", "--to", &to]).succeeded();
     }
-    // Five megabytes: several blocks of the survey, and several tasks of the scan.
+    // About 5 MB, so that schema inference reads several blocks and the scan has several tasks.
     let note = "n".repeat(2000);
     let lines: Vec<String> = (0..ROWS).map(|n| format!("{n},{}.5,{},c{},{note},{}.25", n % 97, n % 61, n % 4, n % 89)).collect();
     fs::write(folder.join("written.csv"), format!("id,amount,age,city,note,price\n{}\n", lines.join("\n"))).unwrap();
@@ -62,7 +64,7 @@ fn write(folder: &Path, sheaf: &Sheaf) {
         fs::copy(folder.join("lake").join(&name), half.join(&name)).unwrap();
         let deleted = json!({"storageType": "i", "pathOrInlineDv": DELETED, "sizeInBytes": 36, "cardinality": 2});
         let size = fs::metadata(folder.join("lake").join(&name)).unwrap().len();
-        // One of them does not count.
+        // Leave one file out of the log, so that it is not part of the table.
         if part != 3 {
             actions.push(json!({"add": {
                 "path": name, "partitionValues": {"region": format!("r{}", part % 3)}, "size": size, "modificationTime": 0,
@@ -82,7 +84,7 @@ fn train_on_shapes(sheaf: &Sheaf, shapes: &[Shape]) -> String {
     let mut models = BTreeSet::new();
     for (number, shape) in shapes.iter().enumerate() {
         let outcome = shape.run_job(sheaf, "job.yaml", &format!("store-{number}"), &[]);
-        // Of the Delta table a part of a fifth is missing, and two rows of another one.
+        // The Delta table lacks one file with a fifth of the rows, and two deleted rows of another.
         assert_eq!(outcome.json()["rows"]["prepared"], 4 * ROWS - ROWS / 5 - 2, "{shape}");
         models.insert(outcome.sha256());
     }

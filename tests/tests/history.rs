@@ -1,4 +1,5 @@
-//! `history`: what each row could know of its events at its own time, beside plain loops; on one worker and three, and for rows that are scored.
+//! Point-in-time features (the `history` section), compared with plain loops: on one and three workers, and when
+//! scoring new rows.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,10 +30,10 @@ write: {prepared: prepared/}
 predict: {to: scored/}
 ";
 
-/// A session: who, when in seconds since the first of January 2026, how long, whether it failed.
+/// A session: the customer, the time in seconds since January 1, 2026, the duration in minutes, and whether it failed.
 struct Session(Option<usize>, i64, Option<f64>, bool);
 
-/// The time as CSV has it; months of 2026.
+/// Formats seconds since January 1, 2026 as a CSV timestamp.
 fn written(seconds: i64) -> String {
     let (mut day, mut month) = (seconds / DAY, 1);
     for days in [31, 28, 31, 30, 31] {
@@ -53,7 +54,8 @@ fn sessions() -> Vec<Session> {
     };
     (0..3000)
         .map(|i| {
-            // Some at midnight, where rows stand, some at the same time, some of nobody.
+            // Include sessions at midnight (the time of the rows), sessions with equal times, and sessions without a
+            // customer.
             let at = if i % 9 == 0 { draw(120) as i64 * DAY } else { draw(120 * 24) as i64 * 3600 };
             let minutes = (i % 7 != 0).then(|| draw(4000) as f64 / 8.0);
             Session((i % 50 != 0).then(|| draw(45) as usize), at, minutes, i % 11 == 0)
@@ -61,7 +63,7 @@ fn sessions() -> Vec<Session> {
         .collect()
 }
 
-/// First days of February, March and April, in days of the year.
+/// The first days of February, March and April, in days since January 1.
 const MONTHS: [i64; 3] = [31, 59, 90];
 
 fn write(sheaf: &Sheaf, sessions: &[Session]) {
@@ -80,7 +82,7 @@ fn write(sheaf: &Sheaf, sessions: &[Session]) {
     sheaf.write("job.yaml", JOB);
 }
 
-/// What a row knows, by the names of the columns.
+/// Computes the expected features of a customer at the time `now`, by column name.
 fn known(sessions: &[Session], customer: usize, now: i64) -> BTreeMap<String, Option<f64>> {
     let before: Vec<&Session> = sessions.iter().filter(|s| s.0 == Some(customer) && s.1 < now && !s.3).collect();
     let mut out = BTreeMap::new();
@@ -134,7 +136,7 @@ fn a_row_knows_what_was_before_it() {
     assert_eq!(sheaf.run_job("job.yaml", "three", &["--workers", "3", "--threads", "2"]).sha256(), one);
 }
 
-/// A small history is one task. Where tasks have little memory the same one is not small, and its rows are exchanged.
+/// A small history query runs as one task. With little memory per task, the same query is distributed and shuffled.
 #[test]
 fn one_task_and_many_give_the_same_model() {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
@@ -151,7 +153,7 @@ fn one_task_and_many_give_the_same_model() {
     assert_eq!(run("little", "8MiB"), (model, true));
 }
 
-/// What stands in all files below a folder.
+/// Returns the concatenated content of all files under `path`.
 fn texts(path: &std::path::Path) -> String {
     match std::fs::read_dir(path) {
         Ok(entries) => entries.map(|entry| texts(&entry.unwrap().path())).collect(),
@@ -180,7 +182,8 @@ fn new_rows_get_the_history_that_pandas_gives_them() {
     let scored = sheaf.run(&["sql", "--workers", "1", "--table", "s=scored/", "-o", "json", all]).succeeded().stdout;
     let rows = scored.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let found: Vec<_> = rows.map(|row| kept.map(|name| row[name].as_f64())).collect();
-    // pandas 3.1: merge_asof(rows, events, left_on="as_of", right_on="at", by="who", allow_exact_matches=False), the events with their cummin()
+    // The expected values come from pandas 3.1: `merge_asof(rows, events, left_on="as_of", right_on="at", by="who",
+    // allow_exact_matches=False)`, after adding `cummin()` to the events.
     assert_eq!(json!(found), json!([[9.0, 3.0, 2.0], [7.0, 7.0, 39.0], [null, null, null], [5.0, 3.0, 5.0]]));
 }
 

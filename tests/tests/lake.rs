@@ -1,5 +1,5 @@
-//! Jobs whose data, store and results lie in an object store, and tables of a web server. The store is a real S3 server on
-//! loopback, which fails as such servers do.
+//! Object stores and HTTP tables: jobs whose data, store and outputs are remote. The tests run an S3 server on loopback
+//! that injects typical failures.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use sheaf_tests::{Buckets, Manner, Outcome, Sheaf, write_parts};
 
 const ROWS: usize = 2500;
 
-/// A job over `$data` that writes below `$to`.
+/// A job that reads from `$data` and writes under `$to`.
 const JOB: &str = "version: 1
 name: lake
 params: {as_of: 2026-10-01, data: data, to: out}
@@ -37,7 +37,7 @@ fn sheaf() -> Sheaf {
     sheaf
 }
 
-/// Runs with access to a server; what a test's shell knows of clouds is none of its business.
+/// Runs a command with these environment variables, and without the `AWS_` variables of the test's own environment.
 fn with(mut command: Command, variables: &[(&str, &str)]) -> Outcome {
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("AWS_")) {
         command.env_remove(name);
@@ -46,13 +46,13 @@ fn with(mut command: Command, variables: &[(&str, &str)]) -> Outcome {
     finish(command)
 }
 
-/// Files below a folder; the server leaves folders that were emptied.
+/// Counts the files under a directory. The server leaves empty directories behind.
 fn files(folder: &Path) -> usize {
     let entries = std::fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path());
     entries.map(|path| if path.is_dir() { files(&path) } else { 1 }).sum()
 }
 
-/// What the program asks of a place where it keeps things.
+/// Checks every storage operation that Sheaf relies on, under the prefix `prefix`.
 async fn conforms(stores: &Stores, place: &str) {
     let at = |name: &str| format!("{place}/{name}");
     let one = at("one");
@@ -68,7 +68,7 @@ async fn conforms(stores: &Stores, place: &str) {
     stores.put_content(&at("deep/large one"), Vec::new().into()).await.unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     stores.get_file(&at("deep/large one"), file.path()).await.unwrap();
-    assert!(std::fs::read(file.path()).unwrap() == large, "other bytes came back");
+    assert!(std::fs::read(file.path()).unwrap() == large, "the downloaded bytes differ");
     stores.put_file(&at("again"), file.path()).await.unwrap();
     for i in 0..40 {
         let from = 400_000 * i;
@@ -121,10 +121,10 @@ fn a_job_in_a_store_that_fails_gives_what_one_in_folders_does() {
             (rows(bytes(&sheaf.folder().join("out").join(folder))), rows(bytes(&buckets.file("out").join(folder))));
         assert!(!local.is_empty());
         assert_eq!(local.keys().collect::<Vec<_>>(), remote.keys().collect::<Vec<_>>());
-        assert!(local == remote, "{folder}: other bytes");
-        assert_eq!(files(&buckets.file("out").join(folder).join("_temporary")), 0, "what was there for a while is gone");
+        assert!(local == remote, "{folder}: the bytes differ");
+        assert_eq!(files(&buckets.file("out").join(folder).join("_temporary")), 0, "temporary files must be deleted");
     }
-    // Again, for another day: the model's alias moves, the day has a folder of its own, what was prepared is replaced.
+    // Run again for another day: the alias moves, the day gets its own directory, and the prepared rows are replaced.
     run(&["--set", "as_of=2026-10-02", "--set", "seed=99"]);
     let count = "SELECT day, count(*) AS n FROM t GROUP BY day ORDER BY day";
     let asked = ["sql", count, "--table", "t=s3://lake/out/scores/", "--workers", "1", "-o", "csv"];
@@ -141,7 +141,7 @@ fn rows_are_appended_to_what_is_in_a_store() {
     let (sheaf, buckets) = (sheaf(), Buckets::start(Manner::Sound));
     write_parts(&sheaf.folder().join("data/rows"), 5, 300);
     sheaf.run_job("job.yaml", "store", &["--workers", "1"]);
-    // What the tools of the cloud read is enough for who names the bucket.
+    // The standard AWS environment variables suffice when the command names the bucket.
     let endpoint = buckets.endpoint();
     let tools = [
         ("AWS_ACCESS_KEY_ID", "key"),
@@ -184,7 +184,7 @@ fn tables_are_read_from_web_servers_and_other_clouds() {
     let address = format!("t={}/lake/my%20sales.csv", buckets.endpoint());
     let sum = ["sql", "SELECT count(*) AS n, sum(x) AS x FROM t", "--table", &address, "--workers", "2", "-o", "csv"];
     assert_eq!(with(sheaf.command(&sum), &[]).succeeded().stdout, "n,x\n3,4.0\n");
-    // Google's stores are asked in nearly the same words.
+    // Google Cloud Storage uses nearly the same protocol, so the same server can serve it.
     let google = serde_json::json!([{"prefix": "gs://lake", "endpoint": buckets.endpoint(), "allow_http": true}]).to_string();
     let sum = sum.map(|word| if word == address { "t=gcs://lake/" } else { word });
     assert_eq!(with(sheaf.command(&sum), &[("SHEAF_STORES", &google)]).succeeded().stdout, "n,x\n3,4.0\n");
@@ -195,7 +195,7 @@ fn tables_are_read_from_web_servers_and_other_clouds() {
     assert_eq!(with(sheaf.command(&schema), &[]).succeeded().json()["rows"], 3);
 }
 
-/// A Delta table without rows, as another tool made it.
+/// The log of an empty Delta table, as created by another tool.
 const TABLE: &str = r#"{"protocol":{"minReaderVersion":1,"minWriterVersion":2}}
 {"metaData":{"id":"t","format":{"provider":"parquet","options":{}},"schemaString":"{\"type\":\"struct\",\"fields\":[{\"name\":\"id\",\"type\":\"long\",\"nullable\":true,\"metadata\":{}},{\"name\":\"prediction\",\"type\":\"double\",\"nullable\":true,\"metadata\":{}},{\"name\":\"note\",\"type\":\"string\",\"nullable\":true,\"metadata\":{}}]}","partitionColumns":[],"configuration":{},"createdTime":0}}
 "#;
@@ -228,7 +228,7 @@ fn rows_become_versions_of_a_delta_table() {
             misfit.stderr
         );
     }
-    // One that was not there begins with the rows.
+    // `--format delta` creates a table that does not exist yet.
     let new =
         ["predict", "lake@1", "--table", "rows=data/rows/", "--store", "store", "--to", "s3://lake/new", "--format", "delta"];
     run(&new).succeeded();

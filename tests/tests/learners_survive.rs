@@ -1,5 +1,5 @@
-//! Learners whose steps build on each other, with real processes: through a killed worker, one that joins and a killed coordinator they leave
-//! the model of one worker to which nothing happens. Trees stand in `trees_same_bits`.
+//! Fault tolerance of iterative learners. After a killed worker, a joining worker and a killed coordinator, the model
+//! must equal that of an undisturbed run on one worker. Trees are covered by `trees_reproducibility`.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
@@ -8,8 +8,8 @@ use sheaf_tests::{Cluster, Setup, Sheaf, write_parts};
 
 const ROWS: usize = 6000;
 
-/// Names, targets and learners: networks batch after batch, and by local SGD with replicas; clusters that move until they rest;
-/// classes.
+/// The name, target and learner of each job: a network with synchronous mini-batches, a network with local SGD, k-means
+/// run to convergence, and multiclass logistic regression.
 #[rustfmt::skip]
 const JOBS: &[(&str, &str, &str)] = &[
     ("batches", "label", "algorithm: mlp, task: binary, hidden: [16, 8], epochs: 4, batch_size: 256, learning_rate: 0.02, dropout: 0.1, early_stopping: {rounds: 4}"),
@@ -21,7 +21,7 @@ const JOBS: &[(&str, &str, &str)] = &[
 fn prepare(folder: &Path) {
     write_parts(&folder.join("data"), 11, ROWS);
     for (name, target, train) in JOBS {
-        // Networks take text and codes as they are.
+        // Networks accept string and categorical columns directly.
         let features = if train.contains("mlp") { "[]" } else { "[{one_hot: [city, zone]}, {standardize: [amount, age]}]" };
         let text = format!(
             "version: 1
@@ -88,7 +88,7 @@ fn little_memory_and_more_workers_change_nothing() {
     for file in ["batches.yaml", "averaged.yaml"] {
         let result = sheaf.run_job(file, "one", &["--workers", "1"]);
         let auc = result.json()["metrics"]["test"]["auc"].as_f64().unwrap();
-        assert!(auc > 0.65, "{file}: the network has learnt something: {auc}");
+        assert!(auc > 0.65, "{file}: the network's AUC is too low: {auc}");
         let other = sheaf.run_job(file, "three", &["--workers", "3", "--threads", "2", "--memory", "64KiB", "--paranoid"]);
         assert_eq!(other.sha256(), result.sha256(), "{file}");
     }

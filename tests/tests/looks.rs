@@ -1,4 +1,4 @@
-//! What people do before and after training: a profile, a first look by SQL, an error shown where it is, and a report.
+//! Data exploration and reporting: `sheaf data profile`, ad-hoc SQL, error locations, and HTML reports.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fmt::Write as _;
@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use serde_json::{Value, json};
 use sheaf_tests::Sheaf;
 
-/// Orders of which some stand there twice, with a column that knows the answer.
+/// Writes a table of orders with some duplicate rows, and a column (`refund`) that leaks the target.
 fn sheaf() -> Sheaf {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let mut rows = String::from("id,day,amount,city,refund,returned,note\n");
@@ -72,7 +72,7 @@ fn a_profile_has_histograms_weights_and_later_times_on_demand() {
 ";
     sheaf.write("few.csv", rows);
     let profile = |more: &str| sheaf.run(&format!("data profile few.csv {more}").split(' ').collect::<Vec<_>>());
-    // So few rows lie apart by chance.
+    // With so few rows, a feature can separate the classes by chance, so no leak is reported.
     let plain = profile("--target y -o json").succeeded().stdout;
     assert!(["histograms", "weighted", "is after", "alone tells"].iter().all(|part| !plain.contains(part)), "{plain}");
     let found = profile("--histogram 2 --weight w --time day -o json").succeeded().json();
@@ -116,7 +116,7 @@ fn sql_is_taken_as_people_type_it() {
     assert_eq!((&found[0]["a"], &found[0]["l"], &found[0]["i"]), (&"2026-02-28".into(), &"2028-02-29".into(), &"z".into()));
     assert_eq!((&found[0]["b"], &found[0]["y"], &found[0]["n"]), (&1.0.into(), &2026.into(), &"2027-01-01".into()));
     assert_eq!((&found[0]["s"], &found[0]["t"]), (&json!("2026-02-28"), &json!("2028-02-29")));
-    // The whole table, and the same in every third of it.
+    // Run the statistical tests on the whole table, and then on three groups.
     let test = "chi_squared(city, returned) AS c, chi_squared_p(city, returned) AS p, spearman(id, refund) AS s, anova_p(city, refund) AS a";
     let whole = rows(&sheaf, &format!("SELECT {test} FROM o"));
     assert!(whole[0]["p"].as_f64().unwrap() > 0.01 && whole[0]["c"].as_f64().unwrap() > 0.0, "{whole:?}");
@@ -162,7 +162,7 @@ fn a_report_is_one_page_with_a_chart_for_everything() {
     assert!(page.matches("<circle").count() >= 3 && page.matches("<polyline").count() > 20);
     assert!(page.contains("city=Oslo") && page.contains("accuracy") && !page.contains("<script"));
     for chart in page.split("<svg").skip(1).map(|rest| rest.split_once("</svg>").unwrap().0) {
-        // Axes and grids have other colours. A legend has two points, a bar or a dot counts as one.
+        // Axes and grids use other colors. A legend entry has two points, and a bar or a dot counts as one.
         let marks = chart.split('<').filter(|tag| tag.contains("var(--first)") || tag.contains("var(--second)"));
         assert!(marks.map(|tag| tag.matches(',').count().max(1)).sum::<usize>() > 2, "{chart}");
     }
@@ -176,10 +176,10 @@ fn a_report_is_one_page_with_a_chart_for_everything() {
     let all = rejected + alarms + missed + hits;
     assert_eq!((&confusion["classes"], Some(all)), (&json!(["false", "true"]), result["rows"]["test"].as_f64()));
     assert_eq!(Some((rejected + hits) / all), result["metrics"]["test"]["accuracy"].as_f64());
-    assert!(missed > alarms, "three of ten are returned, and no feature tells which: {confusion}");
+    assert!(missed > alarms, "30% of orders are returned, and no feature predicts which: {confusion}");
 }
 
-/// Runs a job over five orders of each customer; gives its warnings and its report.
+/// Runs a job over a table with five orders per customer, and returns its warnings and its report.
 fn of_customers(sections: &str) -> (Vec<String>, String) {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let mut rows = String::from("id,customer_id,amount,refund,returned\n");
@@ -216,6 +216,6 @@ fn an_honest_regression_has_no_warning_and_data_in_its_charts() {
     let charts = page.split("<svg").skip(1).map(|rest| rest.split_once("</svg>").unwrap().0);
     let is_mark = |tag: &&str| tag.contains("var(--first)") || tag.contains("var(--second)");
     let marks: Vec<usize> = charts.map(|chart| chart.split('<').filter(is_mark).count()).collect();
-    // A dot for each test row; bars of errors, of coefficients and of phases.
+    // Expect a dot for each test row, then bars for the residuals, the coefficients and the phases.
     assert!(matches!(marks[..], [200..=400, 10..=100, 2, 3..=20]), "{marks:?}");
 }

@@ -1,6 +1,8 @@
-//! New hosts run the cloud-init script of `deploy/`, join, take work, and drain at a spot notice. Each has namespaces of its
-//! own, on a network that leads nowhere else; systemd and the clouds' metadata services are the stand-ins of `deploy/vm/test`.
-//! The coordinator and one worker run with the arguments of the Kubernetes manifests.
+//! Cloud deployment: new hosts run the cloud-init script in `deploy/`, join the cluster, take work, and drain on a spot
+//! interruption notice.
+//!
+//! Each host has its own Linux namespaces on an isolated network. systemd and the cloud metadata services are replaced
+//! by the mocks in `deploy/vm/test`. The coordinator and one worker run with the arguments of the Kubernetes manifests.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::io::{BufRead as _, BufReader};
@@ -17,7 +19,7 @@ const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
 const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
 const METADATA_PORT: u16 = 8169;
 
-/// Its rows are joined and grouped first, so hosts exchange them.
+/// The query has a join and an aggregation, so the hosts shuffle data between them.
 const JOB: &str = "version: 1
 name: hosted
 shard_rows: 64
@@ -26,18 +28,19 @@ prepare: SELECT id, max(a.amount) AS amount, max(b.label) AS label FROM rows a J
 columns: {target: label, key: id}
 ";
 const SHORT: &str = "train: {algorithm: logistic_regression, l2: 0.001}";
-/// Under way at every notice, however fast the machine.
+/// Trains long enough to be running at every interruption notice, however fast the machine is.
 const ENDLESS: &str = "train: {algorithm: gradient_boosting, task: binary, trees: 100000, learning_rate: 0.001}";
 
-/// A machine. Its processes end with its first one, and that with the test, also a killed one.
+/// A simulated machine. Its processes exit with its init process, which exits with the test, even if the test is
+/// killed.
 struct Host {
     first: Child,
-    /// Its own files. The folder above is what all hosts have mounted.
+    /// The host's own files. The parent directory is shared by all hosts.
     folder: PathBuf,
 }
 
 impl Host {
-    /// The first host, at 192.0.2.1; the others are plugged into its bridge.
+    /// Creates the first host, at 192.0.2.1. The other hosts are attached to its bridge.
     fn hub(shared: &Path) -> Self {
         let mut unshare = Command::new("unshare");
         unshare.args((!is_root()).then_some("--map-root-user"));
@@ -74,7 +77,7 @@ impl Host {
         command
     }
 
-    /// What it starts ends with the host.
+    /// Returns a command that runs in the host's PID namespace, and therefore exits with the host.
     fn process(&self) -> Command {
         let mut command = self.enter();
         command.arg(format!("--pid=/proc/{}/ns/pid_for_children", self.first.id())).env("HOST_FOLDER", &self.folder);
@@ -97,7 +100,7 @@ impl Host {
         std::fs::read_to_string(self.folder.join(file)).unwrap_or_default()
     }
 
-    /// The sum of the series that begin so.
+    /// Returns the sum of all series that start with `series`.
     fn metric(&self, series: &str) -> f64 {
         let page = self.run("curl -s http://127.0.0.1:9433/metrics").stdout;
         let lines = page.lines().filter(|line| line.starts_with(series));
@@ -119,7 +122,7 @@ impl Host {
         self.run(filled("vm/cloud-init.yaml", &values).split_once("  - |\n").unwrap().1)
     }
 
-    /// Starts a role with the arguments and the secret of its manifest, and waits as its readiness probe does.
+    /// Starts a role with the arguments and the secret of its Kubernetes manifest, and waits for its readiness probe.
     fn pod(&self, role: &str, address: &str, more: &str) {
         let values = [
             ("$(STORE)", "$PWD/store"),
@@ -139,7 +142,8 @@ impl Host {
         until("a pod to be ready", || self.run("curl -fsS http://127.0.0.1:9433/readyz").code == 0);
     }
 
-    /// It fails until the file `calm` is there. Python is the machine's, so this sees the machine's files.
+    /// Starts the mock metadata service, which returns errors until the file `calm` exists. It needs the real machine's
+    /// Python, so it runs outside the host's mount namespace.
     fn start_metadata(&self) {
         let script = format!("python3 -V; python3 \"$0\" {METADATA_PORT} $HOST_FOLDER >$HOST_FOLDER/metadata.log 2>&1 &");
         let mut command = self.process();
@@ -147,11 +151,12 @@ impl Host {
         assert_eq!(finish(command).code, 0, "{NEEDED}");
     }
 
-    /// Errors of the service and events of others drain nobody; a notice does, in the middle of work.
+    /// Checks that metadata errors and events for other hosts do not drain this host, and that its own notice does, in
+    /// the middle of a job.
     fn works_until_its_notice(&self) {
-        until("the watcher to meet an error", || self.read("metadata.log").contains(" 503 "));
+        until("the watcher to get an error", || self.read("metadata.log").contains(" 503 "));
         self.must("touch $HOST_FOLDER/calm");
-        until("the watcher to be answered", || self.read("sheaf-spot-watch.service.log").contains("watching"));
+        until("the watcher to get a response", || self.read("sheaf-spot-watch.service.log").contains("watching"));
         let before = self.metric("sheaf_answers_total");
         until("the host to compute", || self.metric("sheaf_answers_total") > before);
         self.must("touch $HOST_FOLDER/notice");
@@ -176,7 +181,7 @@ fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// The stand-in for `systemctl` comes first; `ip` is often outside a user's path.
+/// Returns a `PATH` that starts with the mock `systemctl` and includes `ip`, which is often not on a user's path.
 fn search_path() -> String {
     format!("/usr/local/bin:{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap())
 }
@@ -195,10 +200,10 @@ fn until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// Data, jobs, the certificates of the manual, and a coordinator without workers.
+/// Creates the data, the jobs and the certificates from the documentation, and starts a coordinator without workers.
 fn coordinator(shared: &Path) -> Host {
     let hub = Host::hub(shared);
-    // The bundle has this in place of the program, whose debug build would take long to pack.
+    // Bundle a wrapper script instead of the binary, because packing a debug build is slow.
     std::fs::write(shared.join("sheaf"), format!("#!/bin/sh\nexec '{PROGRAM}' \"$@\"\n")).unwrap();
     std::fs::write(shared.join("short.yaml"), format!("{JOB}{SHORT}\n")).unwrap();
     std::fs::write(shared.join("endless.yaml"), format!("{JOB}{ENDLESS}\n")).unwrap();
@@ -228,7 +233,7 @@ fn new_hosts_join_take_work_and_drain() {
     let unaddressed = aws.run("SHEAF_CLOUD=aws sheaf-spot-watch true");
     assert!(unaddressed.code == 2 && unaddressed.stderr.contains("SHEAF_METADATA_URL"), "{unaddressed:?}");
 
-    // A token serves one host; a certificate serves a group.
+    // A join token works for one host only, whereas a certificate can be shared by a group.
     assert_eq!(gcp.cloud_init("gcp", &sha256, "cat join.token").code, 1);
     assert_eq!(gcp.read("sheaf-worker.service.exit"), "4\n");
     gcp.cloud_init("gcp", &sha256, "cat ca.pem worker.pem worker.key").succeeded();

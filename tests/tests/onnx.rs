@@ -1,6 +1,7 @@
-//! Exported models run in another runtime, onnxruntime: every row takes the same path to the same leaf of every tree, and
-//! what is predicted differs by the rounding of 32-bit sums at most. tract, a runtime in Rust, has no
-//! `TreeEnsembleRegressor`; so this asks one in Python.
+//! ONNX export, checked with onnxruntime. Every row must reach the same leaf of every tree, and predictions may only
+//! differ by the rounding of 32-bit sums.
+//!
+//! The Rust runtime tract has no `TreeEnsembleRegressor`, so the models are run from Python.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -23,7 +24,7 @@ use sheaf_tests::python::python;
 
 const ROWS: usize = 1_500;
 
-/// A number in [0, 1): Knuth's MMIX generator.
+/// Knuth's MMIX linear congruential generator, which yields numbers in [0, 1).
 struct Draw(u64);
 
 impl Draw {
@@ -44,14 +45,15 @@ fn schema() -> Schema {
     Schema { features, classes: vec!["no".into(), "yes".into()] }
 }
 
-/// The schema of a model of trees.
+/// Returns the schema of the test case `name`, with two or three classes.
 fn schema_of(name: &str) -> Schema {
     let many = ["many", "shares"].contains(&name);
     let classes: &[&str] = if many { &["low", "middle", "high"] } else { &["no", "yes"] };
     Schema { classes: classes.iter().map(|&c| c.to_owned()).collect(), ..schema() }
 }
 
-/// Rows with gaps, infinities, codes that have no slot, and f64 numbers that are no f32; with a target of this kind.
+/// Generates rows with missing values, infinities, unknown categories, and `f64` values that are not exact in `f32`.
+/// `target` maps a score and noise to the target.
 fn shard(target: impl Fn(f64, f64) -> f64) -> EncodedShard {
     let mut draw = Draw(41);
     let (mut a, mut b, mut gaps, mut few, mut many, mut y) = (vec![], vec![], vec![], vec![], vec![], vec![]);
@@ -94,7 +96,7 @@ fn fit(algorithm: &str, params: Value, schema: &Schema, shard: &EncodedShard) ->
     serde_json::from_value(result["model"].clone()).unwrap()
 }
 
-/// What goes in, row after row: numbers as they are or rounded up to f32, codes as numbers.
+/// Returns the model inputs of one row. Category codes become numbers, and unknown categories become NaN.
 fn features(shard: &EncodedShard, row: usize) -> Vec<f64> {
     let of = |column: &Column| match column {
         Column::Code(x) if x[row] == u32::MAX => f64::NAN,
@@ -108,7 +110,7 @@ fn narrow(x: f64) -> f32 {
     if x.is_infinite() { x as f32 } else { round_up(x) }
 }
 
-/// Models to be run, a folder each.
+/// The models to run, with one directory each.
 struct Cases {
     folder: tempfile::TempDir,
     names: Vec<String>,
@@ -123,7 +125,7 @@ impl Cases {
         let folder = self.folder.path().join(name);
         std::fs::create_dir(&folder).unwrap();
         let bytes = onnx::export(artifact).unwrap();
-        assert_eq!(onnx::export(artifact).unwrap(), bytes, "{name}: the bytes are a function of the model");
+        assert_eq!(onnx::export(artifact).unwrap(), bytes, "{name}: the export must be deterministic");
         std::fs::write(folder.join("model.onnx"), bytes).unwrap();
         let double = match artifact.model.bare() {
             Model::Linear(_) | Model::Softmax(_) | Model::Network(_) => true,
@@ -142,7 +144,7 @@ impl Cases {
         self.names.push(name.to_owned());
     }
 
-    /// What comes out of each.
+    /// Runs all models in onnxruntime and returns their outputs.
     fn run(&self) -> BTreeMap<String, Value> {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("reference/run_onnx.py");
         let folders = self.names.iter().map(|name| self.folder.path().join(name));
@@ -160,7 +162,7 @@ fn numbers(result: &Value, output: &str) -> Vec<f64> {
     result["outputs"][output].as_array().unwrap().iter().map(|x| x.as_f64().unwrap()).collect()
 }
 
-/// Both agree up to `tolerance` of the larger one of the expected value and `unit`.
+/// Checks that the error is at most `tolerance`, relative to the larger of the expected magnitude and `unit`.
 fn close(name: &str, found: &[f64], expected: &[f64], tolerance: f64, unit: f64) {
     assert_eq!(found.len(), expected.len(), "{name}");
     let error = |(found, expected): (&f64, &f64)| (found - expected).abs() / expected.abs().max(unit);
@@ -169,7 +171,7 @@ fn close(name: &str, found: &[f64], expected: &[f64], tolerance: f64, unit: f64)
     assert!(worst <= tolerance, "{name}: {worst}");
 }
 
-/// Name, algorithm, parameters and how the target is made of a model of trees.
+/// A tree test case: the name, the algorithm, its parameters, and the function that generates the target.
 type Trees = (&'static str, &'static str, Value, fn(f64, f64) -> f64);
 
 fn trees() -> Vec<Trees> {
@@ -192,7 +194,8 @@ fn trees() -> Vec<Trees> {
     ]
 }
 
-/// Probabilities and labels of classes; of two, those of the second are expected.
+/// Checks the probabilities and labels of a classifier. With two classes, `expected` only holds the probabilities of
+/// the second.
 fn check_classes(name: &str, result: &Value, classes: &[String], expected: &[f64]) {
     let all: Vec<f64> = match classes.len() {
         2 => expected.iter().flat_map(|p| [1.0 - p, *p]).collect(),
@@ -205,7 +208,7 @@ fn check_classes(name: &str, result: &Value, classes: &[String], expected: &[f64
     for (label, row) in labels.iter().zip(all.chunks(classes.len())) {
         let most = row.iter().copied().fold(0.0, f64::max);
         let own = classes.iter().position(|class| label == class).unwrap();
-        // Where two are within the rounding either may win.
+        // If two probabilities are equal up to rounding, either class is acceptable.
         assert!(row[own] > most - 1e-6, "{name}: {label} of {row:?}");
     }
 }
@@ -253,7 +256,7 @@ fn values_that_are_one_f32_number_are_told_apart() {
     close("seconds", &numbers(&cases.run()["seconds"], "prediction"), &model.predict(&schema, &shard, 0..ROWS), 1e-5, 0.1);
 }
 
-/// The number of the leaf in every tree, by a model that predicts just that.
+/// Returns a model whose outputs are the leaf indices of each tree of `model`.
 fn numbered(model: &TreeModel, schema: &Schema) -> (Schema, Model) {
     let mut trees = model.trees.clone();
     trees.iter_mut().flat_map(|tree| tree.value.iter_mut().enumerate()).for_each(|(leaf, value)| *value = leaf as f64);
@@ -287,7 +290,7 @@ fn every_row_comes_to_the_same_leaf_of_every_tree() {
         let found: Vec<u32> = numbers(&result, "probabilities").into_iter().map(|x| x as u32).collect();
         assert_eq!(found.len(), leaves[&name].len(), "{name}");
         let others = found.iter().zip(&leaves[&name]).filter(|(a, b)| a != b).count();
-        assert_eq!(others, 0, "{name}: {others} of {} leaves are others", found.len());
+        assert_eq!(others, 0, "{name}: {others} of {} leaves differ", found.len());
     }
 }
 
@@ -316,7 +319,7 @@ fn offsets_are_added_before_the_link() {
     close("offset", &numbers(&cases.run()["offset"], "prediction"), &model.predict(&schema, &shard, 0..ROWS), 1e-5, 0.1);
 }
 
-/// The same rows without gaps and infinities.
+/// Generates the rows of [`shard`] without missing values and infinities.
 fn finite(target: fn(f64, f64) -> f64) -> EncodedShard {
     let mut shard = shard(target);
     let plain = |x: &mut f64| *x = if x.is_finite() { *x } else { 0.5 };

@@ -1,4 +1,5 @@
-//! Somebody's own files: the page about them, followed word for word, ends in predictions; and what `sheaf init` proposes runs as it stands.
+//! Onboarding with a user's own files: the commands of `docs/guides/own-data.md` run verbatim, and the jobs that `sheaf
+//! init` generates run without changes.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fmt::Write as _;
@@ -9,7 +10,7 @@ use sheaf_tests::{Sheaf, pages};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_sheaf-under-test");
 
-/// Sales as a spreadsheet saves them: semicolons, decimal commas, gaps.
+/// Returns sales data as a spreadsheet exports it: with semicolons, decimal commas and missing values.
 fn sales(rows: usize, has_price: bool) -> String {
     let mut text = String::from(if has_price { "id;shop;area;sold;price\n" } else { "id;shop;area;sold\n" });
     for n in 0..rows {
@@ -82,7 +83,8 @@ fn what_is_proposed_for_several_tables_runs_as_it_stands() {
 
 #[test]
 fn what_is_proposed_for_ten_kinds_of_tables_runs_as_it_stands() {
-    /// File, its header, a row by its number, and a part of the proposal.
+    /// The file name, its header, a function that generates a row, and a fragment expected in the output of `sheaf
+    /// init`.
     type Case = (&'static str, &'static str, fn(usize) -> String, &'static str);
     let cases: [Case; 10] = [
         ("two.csv", "x,label", |n| format!("{},{}", n % 7, n % 2), "objective: binary"),
@@ -105,7 +107,7 @@ fn what_is_proposed_for_ten_kinds_of_tables_runs_as_it_stands() {
     }
 }
 
-/// As a spreadsheet saves it in German: a title, windows-1252, semicolons and decimal commas.
+/// The file is a typical German spreadsheet export: a title line, windows-1252, semicolons and decimal commas.
 #[test]
 fn hints_lead_from_an_odd_file_to_its_job() {
     let sheaf = Sheaf::new(PROGRAM);

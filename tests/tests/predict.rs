@@ -1,5 +1,5 @@
-//! Prediction: a cluster of any size and a process without any cluster give the same bits, and a
-//! folder of results appears whole or not at all.
+//! Batch prediction: clusters of any size and a single process give bit-for-bit identical results, and the output
+//! directory is committed atomically.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
@@ -33,7 +33,7 @@ fn trained() -> Sheaf {
     sheaf
 }
 
-/// (id, probability bits) of all files in name order.
+/// Returns the ID and the bits of the probability of every row, with files in name order.
 fn scores(folder: &Path) -> Vec<(i64, u64)> {
     let mut out = Vec::new();
     for batch in batches(folder) {

@@ -1,6 +1,8 @@
-//! What is lost while rows are prepared by SQL, in the short form: workers before and behind what they exchange, the
-//! coordinator, a worker again and again; a query that is cancelled; a join of more than the workers' memory. Long
-//! forms: `cargo run -p sheaf-tests --features tools --bin faults -- rows`.
+//! Fault injection during the SQL `prepare` phase, in the short form.
+//!
+//! The cases kill workers before and after a shuffle, kill the coordinator, kill a worker repeatedly, cancel a query,
+//! and run a join that exceeds the workers' memory. For the long forms, run `cargo run -p sheaf-tests --features tools
+//! --bin faults -- rows`.
 
 use std::time::Instant;
 

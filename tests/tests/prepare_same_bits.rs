@@ -1,5 +1,7 @@
-//! The promise behind joins, windows and sums of floats: one model hash for any number of workers, threads and partitions,
-//! and any memory; amounts are such that any other order of summing up shows.
+//! Reproducibility of joins, windows and floating-point sums: the model hash is the same for any number of workers,
+//! threads and partitions, and any memory limit.
+//!
+//! The amounts are chosen so that a different summation order would change the result.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -15,7 +17,7 @@ fn sheaf(shop: Shop) -> Sheaf {
     sheaf
 }
 
-/// The model's hash of each run, and that every run prepared every row once.
+/// Runs the job on each shape, checks the number of prepared rows, and returns the model hashes.
 fn hashes(shop: Shop, shapes: &[Shape]) -> BTreeMap<String, String> {
     let sheaf = sheaf(shop);
     let mut hashes = BTreeMap::new();
@@ -43,12 +45,13 @@ fn one_hash_on_one_and_three_workers() {
 #[test]
 #[ignore = "full tier"]
 fn one_hash_for_any_number_of_workers_and_threads_and_any_memory() {
-    // A query has as many partitions as the cluster has threads: from 1 to 24 in all of these.
+    // A query has as many partitions as the cluster has threads, which ranges from 1 to 24 over these shapes.
     let more = Shape::each(&[1, 2], &[1, 8], &["64MiB".to_owned()]);
     all_the_same(&hashes(Shop::default(), &[&Shape::all()[..], &more].concat()));
 }
 
-/// It reads little, so one task begins it; but its rows are long, and fit that task only a bucket at a time.
+/// The input is small, so the query starts as one task. Its output rows are long, however, and only fit in memory one
+/// bucket at a time.
 #[test]
 fn a_query_that_outgrows_its_one_task_is_exchanged() {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));

@@ -1,4 +1,4 @@
-//! The Python package, by its own tests: `python/tests`, over the program that is built here.
+//! Runs the Python package's tests in `python/tests` against the binary that was built here.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;

@@ -7,7 +7,7 @@ use sheaf_tests::queries::duckdb::DuckDb;
 use sheaf_tests::queries::plain;
 use sheaf_tests::queries::regression::RegressionCase;
 
-/// Runs every case in one folder of `tests/regressions`, which must hold at least `at_least` cases.
+/// Runs every case in one directory of `tests/regressions`, which must hold at least `at_least` cases.
 fn check_cases(topic: &str, at_least: usize) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions").join(topic);
     let program = Path::new(env!("CARGO_BIN_EXE_sheaf-under-test"));

@@ -1,5 +1,6 @@
-//! How files for a model are read: as its training read them, for ever. Models of before say less of it, and predict what
-//! they always did.
+//! Compatibility of scoring inputs: a model always reads new files with the types and options of its training.
+//!
+//! Models from earlier releases record less about their tables, and must still give the same predictions.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeSet;
@@ -22,20 +23,20 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Rows of a folder, in the order of their ids.
+/// Returns the rows in a directory as CSV, ordered by ID.
 fn rows(sheaf: &Sheaf, folder: &str) -> String {
     // The first column identifies the row.
     let arguments = ["sql", "SELECT * FROM t ORDER BY 1", "--table", &format!("t={folder}"), "--workers", "1", "-o", "csv"];
     sheaf.run(&arguments).succeeded().stdout
 }
 
-/// A digit that is another one makes no other model. The store is left as it was.
+/// Changes one digit of a stored model, checks that the corruption is detected, and restores the file.
 fn assert_damage_is_told(sheaf: &Sheaf, model: &str, table: &str) {
     let record = std::fs::read_to_string(sheaf.folder().join(format!("store/models/{model}/000001.json"))).unwrap();
     let record: Value = serde_json::from_str(&record).unwrap();
     let artifact = sheaf.folder().join(format!("store/objects/{}.json", record["artifact"].as_str().unwrap()));
     let text = std::fs::read_to_string(&artifact).unwrap();
-    // The first fraction of a model is its intercept, or what its trees add to.
+    // The first decimal number in a model is its intercept or the base score of its trees.
     let (features, weights) = text.split_once("\"model\":").unwrap();
     std::fs::write(&artifact, format!("{features}\"model\":{}", weights.replacen('.', ".1", 1))).unwrap();
     let refused = sheaf.run(&["predict", model, "--store", "store", "--table", table, "--to", "damaged"]);
@@ -62,7 +63,8 @@ fn released_models_predict_what_they_did() {
         }
         assert_damage_is_told(&sheaf, model, table);
     }
-    // Their records list no table types, so the types of the features decide: codes without a zero are still text.
+    // These records list no table types, so the feature types apply: postal codes are read as strings even without a
+    // leading zero.
     sheaf.write("numbers.csv", "id,zip,city\n1,10115,Bonn\n");
     sheaf.write("mixed.csv", "id,zip,city\n1,10115,Bonn\n2,01067,Bonn\n");
     for file in ["numbers", "mixed"] {
@@ -73,7 +75,7 @@ fn released_models_predict_what_they_did() {
     assert!(shown.get("tables").is_none() && shown.get("profile").is_none());
 }
 
-/// pay = 10 · years + 5, and 100 more in 10115.
+/// The data follows `pay = 10 * years + 5`, plus 100 for the postal code 10115.
 const JOB: &str = "version: 1
 name: pay
 tables: {t: train.csv, more: more.csv}
@@ -87,10 +89,10 @@ publish: {}
 ";
 
 const NEW: [(&str, &str); 4] = [
-    ("a gap alone", "1,,01067\n"),
-    ("a code like a number", "1,2,10115\n"),
-    ("a whole number as a fraction", "1,2.0,01067\n2,,10115\n"),
-    ("all of it", "1,2.00,10115\n2,3,01067\n"),
+    ("only a missing value", "1,,01067\n"),
+    ("a code that looks like a number", "1,2,10115\n"),
+    ("an integer written as a decimal", "1,2.0,01067\n2,,10115\n"),
+    ("both together", "1,2.00,10115\n2,3,01067\n"),
 ];
 const PAY: [&[f64]; 4] = [&[5.0], &[125.0], &[25.0, 105.0], &[125.0, 35.0]];
 
@@ -114,7 +116,7 @@ fn assert_paid(sheaf: &Sheaf, folder: &str, expected: &[f64], what: &str) {
     assert!(same, "{what}: {paid:?} instead of {expected:?}");
 }
 
-/// New files give the same numbers whoever scores them.
+/// Checks that new files get the same predictions from a job and from `sheaf predict`, with and without workers.
 fn assert_types_hold(prepare: &str) {
     let sheaf = trained(prepare, "predict: {tables: {t: new3.csv}, to: section}\n");
     assert_paid(&sheaf, "section", PAY[3], "the job's own predictions");

@@ -1,4 +1,5 @@
-//! Reduce-scatter between real workers: trees keep their bits through a join, a kill and a new coordinator.
+//! Reduce-scatter between worker processes: the trees stay bit-for-bit identical when a worker joins, a worker is
+//! killed and the coordinator restarts.
 
 use std::path::Path;
 
@@ -20,7 +21,7 @@ train: {algorithm: gradient_boosting, task: binary, trees: 12, max_leaves: 40, m
 fn trees_of_owners_survive_a_kill_a_join_and_a_new_coordinator() {
     let write_job = |folder: &Path| {
         write_parts(&folder.join("data"), 11, 9_000);
-        std::fs::write(folder.join("job.yaml"), JOB).expect("the folder is writable");
+        std::fs::write(folder.join("job.yaml"), JOB).expect("the directory is writable");
     };
     let alone = Sheaf::new(PROGRAM);
     write_job(alone.folder());
@@ -30,7 +31,7 @@ fn trees_of_owners_survive_a_kill_a_join_and_a_new_coordinator() {
     cluster.announce(&["computed again", "reduce-scatter failed twice"]);
     write_job(cluster.folder());
     assert_eq!(cluster.train_through_faults("job.yaml", [8, 40]), undisturbed);
-    // Whether a step is repeated depends on the moment of the kill. The fault matrix has the row that forces it.
+    // Whether a step is repeated depends on the timing of the kill. A row of the fault matrix forces that case.
     assert!(cluster.log().contains("lost between steps"), "no owner was lost during training:\n{}", cluster.logs());
     cluster.finish();
 }

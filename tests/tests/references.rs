@@ -1,6 +1,8 @@
-//! Whole runs against references from elsewhere: CSV through the shard writer, two worker processes,
-//! small shards, and the coefficients that scikit-learn and a proximal Newton in numpy gave
-//! (`tests/reference/linear.json` holds them with the command that made them). And the examples.
+//! Reference tests for complete runs: CSV input, two worker processes and small shards must reproduce the coefficients
+//! from scikit-learn and from a proximal Newton solver in NumPy.
+//!
+//! `tests/reference/linear.json` holds the coefficients and the command that produced them. This module also runs the
+//! examples.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::{Path, PathBuf};
@@ -8,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use sheaf_tests::Sheaf;
 
-/// Agreement asked for, on the scale of standardized features.
+/// The tolerance for coefficients, on the scale of standardized features.
 const LIMIT: f64 = 1e-6;
 
 fn root() -> PathBuf {
@@ -19,7 +21,7 @@ fn sheaf() -> Sheaf {
     Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"))
 }
 
-/// A CSV file as its header and rows of numbers.
+/// Reads a numeric CSV file and returns its header and rows.
 fn read_csv(path: &Path) -> (Vec<String>, Vec<Vec<f64>>) {
     let text = std::fs::read_to_string(path).unwrap();
     let mut lines = text.lines();
@@ -98,7 +100,7 @@ fn the_demo_runs_from_data_to_predictions() {
         .succeeded()
         .json();
     assert_eq!(scored["rows"]["scored"], 40_000);
-    // A second time in the same folder: the data is made again, and the model keeps its version.
+    // A second run in the same directory regenerates the data, and the model keeps its version.
     let again =
         sheaf.run(&["demo", "card-fraud", "--rows", "40000", "-o", "json", "--quiet", "--workers", "3"]).succeeded().json();
     assert_eq!(again["model"]["version"], 1);

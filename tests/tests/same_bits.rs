@@ -1,5 +1,7 @@
-//! The promise with real processes: one model hash for any number of workers, threads and any memory, any kernel level, a
-//! second run from scratch, partials asked twice with caches dropped, spilled shards, a killed worker.
+//! Bit-for-bit reproducibility with real processes.
+//!
+//! The model hash must not depend on the number of workers or threads, the memory limit, the SIMD instruction set,
+//! paranoid mode, spilling, or a killed worker.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -19,7 +21,8 @@ fn sheaf() -> Sheaf {
     sheaf
 }
 
-/// A job over seven files with uneven row groups; the filter keeps two thirds and empties some units.
+/// Returns a job over seven files with uneven row groups. Its filter keeps about two thirds of the rows and empties
+/// some row groups.
 fn job(name: &str, shard_rows: u32, target: &str, train: &str) -> String {
     format!(
         "version: 1
@@ -47,7 +50,7 @@ publish: {{model: {name}}}
 const LOGISTIC: &str = "  algorithm: logistic_regression\n  solver: lbfgs\n  l2: 0.0000001";
 const LINEAR: &str = "  algorithm: linear_regression\n  solver: lbfgs\n  l2: 0.0001";
 
-/// The hashes of a job's model and of the profile of its training rows.
+/// Returns the hashes of a job's model and of the profile of its training rows.
 fn hashes(sheaf: &Sheaf, store: &str, outcome: &Outcome) -> (String, String) {
     let job = outcome.json()["job"].as_str().unwrap().to_owned();
     let record = std::fs::read_to_string(sheaf.folder().join(format!("{store}/jobs/{job}/model.json"))).unwrap();
@@ -124,7 +127,8 @@ fn models_of_every_kind() {
     check_models_of_every_kind(&Shape::all());
 }
 
-/// Trains k-means, multiclass logistic regression and a neural network behind feature steps that are fitted to the data.
+/// Trains k-means, multiclass logistic regression and a neural network, each after feature steps that are fitted to the
+/// data.
 fn check_models_of_every_kind(shapes: &[Shape]) {
     let sheaf = sheaf();
     for (name, target, train) in [
@@ -194,7 +198,7 @@ fn a_second_run_from_scratch_and_partials_asked_twice() {
 #[test]
 fn a_worker_killed_while_training_changes_nothing() {
     let sheaf = sheaf();
-    // Paranoid workers re-read dropped shards in every step, so that training takes long enough to be hit.
+    // Paranoid workers reload dropped shards in every step, so training lasts long enough for the kill to hit it.
     sheaf.write("job.yaml", &job("killed", 64, "label", LOGISTIC));
     let plain = hashes(&sheaf, "a", &sheaf.run_job("job.yaml", "a", &["--workers", "1"]));
     let arguments =
@@ -209,13 +213,13 @@ fn a_worker_killed_while_training_changes_nothing() {
     let victim: u32 = pids.lines().nth(1).unwrap().parse().unwrap();
     wait_for("training", || std::fs::read_to_string(&log).unwrap().contains("train").then_some(()));
     Command::new("kill").args(["-9", &victim.to_string()]).status().unwrap();
-    wait_for("the worker's end", || (!alive(victim)).then_some(()));
+    wait_for("the worker to exit", || (!alive(victim)).then_some(()));
     let outcome = collect(child, began).succeeded();
     assert_eq!(hashes(&sheaf, "b", &outcome), plain);
     let log = std::fs::read_to_string(&log).unwrap();
     assert!(log.contains("worker lost"), "the coordinator saw the loss: {log}");
     for pid in pids.lines() {
-        assert!(!alive(pid.parse().unwrap()), "worker {pid} is left");
+        assert!(!alive(pid.parse().unwrap()), "worker {pid} is still running");
     }
 }
 
@@ -227,7 +231,7 @@ fn test_rows_change_no_fitted_value() {
         .replace("flag, label", "flag, label, part")
         .replace("split: {by: random, test: 0.2, validation: 0.1}", split);
     sheaf.write("a.yaml", &text);
-    // The same rows, but what stands in the test rows is another world.
+    // The second job has the same training rows, but very different values in the test rows.
     let other = text
         .replace("SELECT id, amount,", "SELECT id, CASE WHEN part = 'test' THEN amount * 1000 + 7 ELSE amount END AS amount,");
     let other = other.replace(", label, part", ", CASE WHEN part = 'test' THEN 1 - label ELSE label END AS label, part");
@@ -239,7 +243,7 @@ fn test_rows_change_no_fitted_value() {
     assert_eq!(a["metrics"]["train"], b["metrics"]["train"]);
 }
 
-/// Rows of a CSV table with a key; `other` changes everything about the test rows but their key.
+/// Returns a CSV table with a key. If `other` is true, the test rows keep their keys but get different values.
 fn csv(other: bool) -> String {
     let mut rows = sheaf_tests::Rows::new(21);
     let mut text = String::from("id,x,y,part\n");

@@ -1,5 +1,7 @@
-//! What a job does beside training: it scores rows, measures and scores with a model that is there already, and writes
-//! its stages. Folders have the same bytes on any number of workers, and appear whole or not at all.
+//! The `predict`, `write` and `model` sections of a job: scoring rows, evaluating an existing model, and writing
+//! intermediate data.
+//!
+//! Output directories are byte-identical for any number of workers, and are committed atomically.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -9,7 +11,7 @@ use arrow::datatypes::{Float64Type, Int64Type};
 use sheaf_tests::results::{bytes, names, rows};
 use sheaf_tests::{Outcome, Sheaf, write_parts};
 
-/// A job over seven files through a view, with one more section.
+/// Returns a job that reads seven files through a SQL view, with the section `more` appended.
 fn job(name: &str, more: &str) -> String {
     format!(
         "version: 1
@@ -65,7 +67,7 @@ fn a_job_scores_rows_with_its_model() {
     }
     assert!(all[0] == all[1], "one and three workers write different bytes");
 
-    // The same rows as `sheaf predict` gives, narrowed.
+    // The predictions are a subset of those from `sheaf predict`.
     sheaf.run(&["predict", "scored@latest", "--table", "rows=new/", "--to", "every", "--quiet"]).succeeded();
     let (some, every) = (rows(&sheaf.folder().join("scored")), rows(&sheaf.folder().join("every")));
     let probability = |batch: &RecordBatch| -> BTreeMap<i64, u64> {
@@ -76,7 +78,7 @@ fn a_job_scores_rows_with_its_model() {
     assert!(some.len() > 500 && some.len() < every.len(), "{} of {}", some.len(), every.len());
     assert!(some.iter().all(|(id, bits)| every.get(id) == Some(bits)));
 
-    // Another job does not replace it, and says so before it trains.
+    // Another job may not replace the output, and fails before it trains.
     let other = run(&sheaf, &job("other", section), &[]);
     assert_eq!(other.code, 2, "{other:?}");
     assert!(other.stderr.contains("written by `predict of job scored`") && other.stderr.contains("job.yaml:"), "{other:?}");
@@ -85,7 +87,7 @@ fn a_job_scores_rows_with_its_model() {
 #[test]
 fn predictions_are_held_to_what_the_model_reads() {
     let sheaf = sheaf();
-    // The view has no column `double`, which `prepare` makes.
+    // The view lacks the column `double`, which `prepare` computes.
     let lacking = run(&sheaf, &job("a", "predict: {from: cheap, to: out/}\n"), &[]);
     assert_eq!(lacking.code, 2, "{lacking:?}");
     assert!(lacking.stderr.contains("the model reads column `double`"), "{lacking:?}");
@@ -102,17 +104,17 @@ fn predictions_are_held_to_what_the_model_reads() {
     ] {
         let refused = run(&sheaf, &job("a", section), &[]);
         assert_eq!(refused.code, 2, "{section} {refused:?}");
-        assert!(refused.stderr.contains(said), "`{said}` is not said: {refused:?}");
+        assert!(refused.stderr.contains(said), "`{said}` is missing from: {refused:?}");
     }
     assert!(!sheaf.folder().join("out").exists() && !sheaf.folder().join(".sheaf/models").exists());
 
-    // A view that has all but the labels will do.
+    // A view with every column except the label is sufficient.
     let unlabelled = "predict: {from: features_of, tables: {rows: new/}, to: out/}\n";
     let view = "  features_of: {sql: \"SELECT id, amount, age, city, amount * 2 AS double FROM rows\"}\nprepare:";
     let text = job("a", unlabelled).replace("prepare:", view);
     let outcome = run(&sheaf, &text, &["--workers", "2"]).succeeded().json();
     assert_eq!(outcome["rows"]["scored"], 1500);
-    // A broken limit leaves what was predicted before as it is.
+    // A violated threshold leaves the earlier predictions unchanged.
     let before = bytes(&sheaf.folder().join("out"));
     let limited = text.replace("publish:", "evaluate: {limits: {test.auc: {min: 0.999}}}\npublish:");
     let broken = run(&sheaf, &limited.replace("from: features_of", "from: features_of, where: id < 10"), &[]);
@@ -146,7 +148,7 @@ write: {{prepared: stages/prepared/, features: stages/features/}}
     assert_eq!(segments, ["test"]);
     let prepared = rows(&sheaf.folder().join("stages/prepared"));
     assert_eq!(met["rows"]["test"], prepared.num_rows() as u64);
-    assert!(ids(&prepared).len() < 1500, "the model's own view has the parameter of this job");
+    assert!(ids(&prepared).len() < 1500, "the model's view must use this job's parameter");
     assert_eq!(names(&rows(&sheaf.folder().join("stages/features")))[..3], ["id", "label", "amount"]);
     assert!(rows(&sheaf.folder().join("watched")).num_rows() < prepared.num_rows());
     let listed = sheaf.run(&["models", "list", "-o", "json"]).succeeded().json();
@@ -156,9 +158,9 @@ write: {{prepared: stages/prepared/, features: stages/features/}}
     let broken = run(&sheaf, &model("{min: 0.9999}").replace("where: flag, ", ""), &[]);
     assert_eq!(broken.code, 8, "{broken:?}");
     assert_eq!(broken.json()["limits"][0]["passed"], false);
-    assert!(bytes(&sheaf.folder().join("watched")) == before, "a broken limit means no prediction");
+    assert!(bytes(&sheaf.folder().join("watched")) == before, "a violated threshold must prevent predictions");
 
-    // Scoring alone needs no labels; a model that is not there is said.
+    // Scoring alone needs no labels, and a missing model is reported.
     let bare = "version: 1\nname: bare\nmodel: m@1\nprepare: SELECT id, amount, age, city, amount * 2 AS double FROM cheap\n\
                 tables: {rows: new/}\npredict: {to: bare/}\n";
     let outcome = run(&sheaf, bare, &[]).succeeded().json();
@@ -190,7 +192,7 @@ fn stages_are_written_as_they_are() {
     let warnings = run(&sheaf, &unencoded, &[]).succeeded().json()["warnings"].to_string();
     assert!(warnings.contains("column `city` is left out"), "{warnings}");
 
-    // The same rows in the order of the files.
+    // The prepared rows are the filtered source rows, in file order.
     let (source, prepared) = (rows(&sheaf.folder().join("data")), rows(&sheaf.folder().join("out/prepared")));
     let amounts = source.column_by_name("amount").unwrap().as_primitive::<Float64Type>().clone();
     let kept: Vec<i64> = ids(&source).into_iter().zip(amounts.values()).filter(|(_, a)| **a < 300.0).map(|(id, _)| id).collect();
@@ -203,10 +205,11 @@ fn stages_are_written_as_they_are() {
     assert_eq!(features.column(3), prepared.column(3), "categories keep their names");
     let amount = features.column(1).as_primitive::<Float64Type>();
     let mean = amount.values().iter().sum::<f64>() / amount.len() as f64;
-    assert!(mean.abs() < 1e-9, "standardised: {mean}");
+    assert!(mean.abs() < 1e-9, "standardized: {mean}");
     assert_eq!(features.column(2).null_count(), 0, "imputed");
 
-    // Beside training the target stands before the features and the segment behind them; what is written trains again.
+    // In a training job, the target comes before the features and the `segment` column after them. The output can be
+    // used to train again.
     run(&sheaf, &text, &[]).succeeded();
     let features = rows(&sheaf.folder().join("out/features"));
     assert_eq!(names(&features), ["id", "label", "amount", "age", "city", "double", "segment"]);

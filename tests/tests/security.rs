@@ -1,4 +1,4 @@
-//! Who gets in: every method of every service by every kind of caller, certificates, join tokens, renewal.
+//! Security: authorization of every gRPC method for every kind of caller, certificates, join tokens and renewal.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod gate;
@@ -23,7 +23,7 @@ use tonic::Code;
 /// The prefix of the methods that workers serve. The coordinator serves all others.
 const PEER_SERVICE: &str = "/sheaf.v1.PeerService/";
 
-/// Asks for every method as a caller with these roles and compares with the table.
+/// Calls every method as a caller with these roles, and compares the outcome with the access control table.
 async fn check_every_method(channel: &Channel, roles: &[Role], who: &str) {
     for method in every_method() {
         let code = call(channel, method).await;
@@ -61,19 +61,19 @@ async fn a_foreign_certificate_gets_no_connection() {
     let other = Authority::init(&elsewhere.path().join("pki"), "other", DAY).unwrap();
     for role in Role::ALL {
         let mut files = files_of(&other, elsewhere.path(), *role, DAY);
-        // It trusts this cluster, so that nothing but the cluster itself refuses it.
+        // Make the client trust this cluster too, so that the rejection can only come from the server.
         std::fs::write(&files.ca, format!("{}{}", other.pem(), gate.authority.pem())).unwrap();
         let foreign = Target { address: gate.address(), trust: Trust::Tls(files.clone()) };
         let error = connect(&foreign).await.unwrap_err();
         assert!(matches!(error, ConnectError::Refused { .. }), "{error}");
         assert!(error.to_string().contains("this certificate is of another authority than the cluster's"), "{error}");
         assert_eq!((error.exit(), error.retry()), (Exit::Denied, false));
-        // And the other way: whoever trusts only the other authority does not talk to this cluster.
+        // Conversely, a client that only trusts the other CA rejects this cluster.
         files.ca = elsewhere.path().join("pki/ca.pem");
         let error = connect(&Target { address: gate.address(), trust: Trust::Tls(files) }).await.unwrap_err();
         assert!(matches!(error, ConnectError::Untrusted { .. }), "{error}");
     }
-    // A certificate of ours that is no coordinator's cannot play the coordinator.
+    // Enrollment fails if the pinned fingerprint belongs to another CA.
     let error = connect_to_join(&gate.address(), &other.fingerprint()).await.unwrap_err();
     assert!(matches!(error, ConnectError::Untrusted { .. }), "{error}");
     gate.stop().await;
@@ -90,7 +90,7 @@ async fn on_loopback_the_secret_opens_and_a_roles_secret_opens_that_role() {
         check_every_method(&channel, &[*role], role.name()).await;
     }
     let stranger = connect(&target(Secret::generate().unwrap())).await.unwrap();
-    check_every_method(&stranger, &[], "a stranger").await;
+    check_every_method(&stranger, &[], "a caller with a wrong secret").await;
     gate.stop().await;
 }
 
@@ -123,7 +123,7 @@ fn a_worker_serves_partials_only_to_workers() {
 
 #[tokio::test]
 async fn a_secret_does_not_leave_this_machine() {
-    // An address that is never routed: the refusal comes before any packet.
+    // This address is reserved for documentation. The error occurs before any packet is sent.
     let target = Target { address: "192.0.2.1:7700".to_owned(), trust: Trust::Secret(Secret::given("canary")) };
     let error = connect(&target).await.unwrap_err();
     assert!(matches!(error, ConnectError::NotLoopback { .. }), "{error}");
@@ -134,7 +134,7 @@ async fn a_secret_does_not_leave_this_machine() {
     }
 }
 
-/// A hello of TLS 1.2: no `supported_versions`, else as a client of its time would say it.
+/// Returns a TLS 1.2 ClientHello, which has no `supported_versions` extension.
 fn old_hello() -> Vec<u8> {
     let extensions: &[u8] = &[
         0x00, 0x0a, 0x00, 0x06, 0x00, 0x04, 0x00, 0x1d, 0x00, 0x17, // groups: x25519, P-256
@@ -210,14 +210,15 @@ async fn what_is_wrong_with_the_start_is_said_at_the_start() {
     sheaf_coordinator::Coordinator::start(options).await.unwrap().stop().await.unwrap();
 }
 
-/// Enrols by hand: the answer as the wire has it.
+/// Calls `EnrollNode` directly and returns the raw response.
 async fn enroll(gate: &Gate, token: &str, request: Vec<u8>, name: &str) -> Result<EnrollNodeResponse, tonic::Status> {
     let channel = connect_to_join(&gate.address(), &gate.authority.fingerprint()).await.unwrap();
     let request = EnrollNodeRequest { token: token.to_owned(), request, name: name.to_owned() };
     NodeServiceClient::new(channel).enroll_node(request).await.map(tonic::Response::into_inner)
 }
 
-/// A signing request for a fresh key; what it asks for beyond the key is not granted.
+/// Returns a signing request for a new key. It also asks for a host name and the coordinator role, which must not be
+/// granted.
 fn request() -> Vec<u8> {
     let mut wishes = rcgen::CertificateParams::new(vec!["coordinator.example".to_owned()]).unwrap();
     wishes.subject_alt_names.push(rcgen::SanType::URI("sheaf://role/coordinator".try_into().unwrap()));
@@ -229,7 +230,7 @@ fn request() -> Vec<u8> {
 async fn a_token_opens_once_for_a_worker_even_through_restarts() {
     let mut gate = Gate::tls().await;
     let token = gate.authority.token(Role::Worker, DAY).unwrap();
-    // A name that is wrong does not cost the token.
+    // An invalid name does not use up the token.
     let wrong = enroll(&gate, token.expose(), request(), "two words").await.unwrap_err();
     assert_eq!(wrong.code(), Code::InvalidArgument, "{wrong}");
     let first = request();
@@ -238,7 +239,8 @@ async fn a_token_opens_once_for_a_worker_even_through_restarts() {
     std::fs::write(&certificate, &answer.certificate).unwrap();
     let leaf = Leaf::read(&read_certificates(&certificate).unwrap()[0]).unwrap();
     assert_eq!((leaf.name.as_str(), leaf.role, leaf.hosts.len()), ("w1", Some(Role::Worker), 0));
-    // The same node, which got no answer, asks again; another one with the token does not get in.
+    // The same node may repeat its request, in case the response was lost. Another node with the same token is
+    // rejected.
     enroll(&gate, token.expose(), first.clone(), "w1").await.unwrap();
     for _ in 0..2 {
         let used = enroll(&gate, token.expose(), request(), "w2").await.unwrap_err();
@@ -258,7 +260,7 @@ async fn tokens_that_do_not_hold_say_why() {
     let foreign = other.token(Role::Worker, DAY).unwrap();
     let error = enroll(&gate, foreign.expose(), request(), "w").await.unwrap_err();
     assert!(error.message().contains("is for another cluster"), "{error}");
-    // Its bearer does not even get that far: the cluster is not the one that the token names.
+    // A real node fails even earlier, because the cluster's CA does not match the fingerprint in the token.
     let path = elsewhere.path().join("token");
     std::fs::write(&path, foreign.expose()).unwrap();
     let error = join(&gate.address(), &path, "w", &elsewhere.path().join("state")).await.unwrap_err();
@@ -267,7 +269,7 @@ async fn tokens_that_do_not_hold_say_why() {
     let brief = gate.authority.token(Role::Worker, Duration::from_secs(1)).unwrap();
     let began = Instant::now();
     while gate.authority.verify_token(brief.expose()).is_ok() {
-        assert!(began.elapsed() < Duration::from_secs(20), "the token does not end");
+        assert!(began.elapsed() < Duration::from_secs(20), "the token does not expire");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let error = enroll(&gate, brief.expose(), request(), "w").await.unwrap_err();
@@ -286,12 +288,12 @@ async fn a_node_renews_its_certificate_and_goes_on_over_the_same_connection() {
     let (token, state) = (gate.dir.path().join("token"), gate.dir.path().join("state"));
     std::fs::write(&token, gate.authority.token(Role::Worker, DAY).unwrap().expose()).unwrap();
     let target = join(&gate.address(), &token, "w1", &state).await.unwrap();
-    // A restart within its life finds the certificate and needs no second token.
+    // A restart reuses the valid certificate and needs no second token.
     let first = join(&gate.address(), &token, "w1", &state).await.unwrap();
     let Trust::Tls(files) = &first.trust else { panic!("no certificate") };
     let end = || Leaf::read(&read_certificates(&files.certificate).unwrap()[0]).unwrap().not_after;
     let (issued, channel) = (end(), connect(&target).await.unwrap());
-    // Another connection with the same certificate, which nobody renews.
+    // Open a second connection with a copy of the certificate, which is not renewed.
     let copy = TlsFiles { key: gate.dir.path().join("copy.pem"), ..files.clone() };
     std::fs::copy(&files.key, &copy.key).unwrap();
     let certificate = gate.dir.path().join("copy-certificate.pem");
@@ -315,11 +317,11 @@ async fn a_renewed_server_certificate_is_taken_up_without_a_restart() {
     let gate = Gate::tls().await;
     let target = gate.target(Role::Client, DAY);
     connect(&target).await.unwrap();
-    // One for another host: the next connection sees it and refuses.
+    // Install a certificate for another host. The next client must see it and reject it.
     gate.replace_certificate("elsewhere.example");
     let error = connect(&target).await.unwrap_err();
     assert!(matches!(error, ConnectError::Untrusted { .. }), "{error}");
-    // Files that are wrong change nothing.
+    // Invalid files leave the previous certificate in use.
     gate.replace_certificate("127.0.0.1");
     connect(&target).await.unwrap();
     gate.break_certificate();

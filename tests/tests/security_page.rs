@@ -1,4 +1,5 @@
-//! The page on security, followed word for word, ends in a cluster over TLS on which jobs run.
+//! Runs the setup commands of `docs/operations/security.md` verbatim, and checks that the resulting TLS cluster runs
+//! jobs.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::net::{TcpListener, TcpStream};
@@ -10,7 +11,7 @@ use sheaf_tests::pages::{self, shell};
 use sheaf_tests::write_parts;
 
 const PAGE: &str = include_str!("../../docs/operations/security.md");
-/// Also one whose rows are joined and grouped first: workers exchange them and keep them in the store.
+/// The job has a join and an aggregation, so the workers also shuffle data and copy it to the store.
 const JOB: &str = "version: 1
 name: paged
 tables: {rows: data/}
@@ -20,7 +21,7 @@ train: {algorithm: logistic_regression, l2: 0.001}
 publish: {model: paged}
 ";
 
-/// Processes that end with the test.
+/// Child processes that are killed on drop.
 struct Running(Vec<Child>);
 
 impl Drop for Running {
@@ -32,7 +33,7 @@ impl Drop for Running {
     }
 }
 
-/// The commands of the section, on this machine and a free port.
+/// Returns the commands of the setup section, adapted to localhost and `port`.
 fn commands(port: u16) -> Vec<String> {
     let here = |line: String| {
         line.replace("0.0.0.0:7433", &format!("127.0.0.1:{port}"))
@@ -63,7 +64,7 @@ fn the_page_ends_in_a_cluster_that_runs_jobs() {
             running.0.push(command.process_group(0).stdout(Stdio::null()).stderr(log).spawn().unwrap());
             let began = Instant::now();
             while TcpStream::connect(("127.0.0.1", port)).is_err() {
-                assert!(began.elapsed() < Duration::from_secs(60), "nobody listens after `{line}`");
+                assert!(began.elapsed() < Duration::from_secs(60), "the coordinator is not listening after `{line}`");
                 std::thread::sleep(Duration::from_millis(20));
             }
             continue;
@@ -72,7 +73,7 @@ fn the_page_ends_in_a_cluster_that_runs_jobs() {
         let log = || std::fs::read_to_string(folder.join("1.log")).unwrap_or_default();
         assert!(output.status.success(), "`{line}`:\n{}\n{}", String::from_utf8_lossy(&output.stderr), log());
     }
-    // The token is used up and can go.
+    // The token is used up, and the worker must be able to restart without it.
     std::fs::remove_file(folder.join("join.token")).unwrap();
     let mut worker = running.0.pop().unwrap();
     worker.kill().unwrap();

@@ -1,9 +1,12 @@
-//! The whole-system simulation: seeds that must hold, the same seed twice, and deliberate faults of the
-//! system that must be found, which proves that the checks can fail. `simulate` runs more of it.
+//! Deterministic simulation of the whole system.
+//!
+//! The invariants must hold for every seed, and a seed must replay identically. Mutation tests inject known bugs to
+//! prove that the checks can fail. The `simulate` tool runs more seeds.
 
 use sheaf_tests::simulation::{Mutation, many, run};
 
-/// Seeds of a test run; `cargo run -p sheaf-tests --features tools --bin simulate -- --seeds 10000` runs more.
+/// The number of seeds per test. To run more, use `cargo run -p sheaf-tests --features tools --bin simulate -- --seeds
+/// 10000`.
 const SEEDS: u64 = 300;
 
 #[test]
@@ -12,9 +15,9 @@ fn whatever_happens_every_invariant_holds() {
     let failures: Vec<String> = summary.failures.iter().map(ToString::to_string).collect();
     assert!(failures.is_empty(), "{}\n{summary}", failures.join("\n\n"));
     let (counts, ended) = (&summary.counts, summary.counts.ends.get("succeeded").copied().unwrap_or(0));
-    // A storm that hits nothing would prove nothing.
+    // Check that the injected faults actually had an effect.
     assert!(counts.coordinator_restarts > 50 && counts.resumed > 0 && counts.refused > 50 && ended > SEEDS, "{summary}");
-    assert!(counts.faults.len() > 20, "every kind of fault is met: {summary}");
+    assert!(counts.faults.len() > 20, "every kind of fault must occur: {summary}");
 }
 
 #[test]

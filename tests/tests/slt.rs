@@ -1,11 +1,11 @@
-//! SQL by its answers: every file of `slt/` is run by engines that differ in what must not matter, and must give what
-//! the file says: one part or eight, files cut and ordered otherwise, long and short batches, one process or a coordinator
-//! with two workers. The runner knows an engine only as something that takes SQL and gives rows.
+//! SQL logic tests, using the `sqllogictest` crate.
 //!
-//! The files of `slt/files/` bring tables of their own, as other programs write them.
+//! Every file in `slt/` must give its expected results in configurations that differ in the number of partitions, the
+//! file layout and the batch size, both in one process and on a cluster with two workers. The scripts in `slt/files/`
+//! define their own tables, in the formats that other programs write.
 //!
-//! `SHEAF_SLT_UPDATE=1 cargo test -p sheaf-tests slt::answers` writes the answers of the first engine into the files: read them before
-//! you keep them.
+//! `SHEAF_SLT_UPDATE=1 cargo test -p sheaf-tests slt::results` rewrites the expected results from the first
+//! configuration. Review the changes before committing them.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod cluster;
@@ -28,32 +28,32 @@ use sheaf_job::Param;
 use sheaf_tests::{Cluster, Setup};
 use sqllogictest::{ColumnType, DB, DBOutput, Runner};
 
-/// Something that runs a query.
+/// A backend that runs the queries of a script.
 trait Engine: Send + Sync {
-    /// Columns and rows of a query, or the whole error as people read it.
+    /// Returns the schema and rows of a query, or the complete error message that a user would see.
     fn run(&self, sql: &str) -> Result<(SchemaRef, Vec<RecordBatch>), String>;
 }
 
 /// 2026-11-01T12:34:56.789Z.
 const NOW_NS: i64 = 1_793_536_496_789_000_000;
 
-/// Views that every engine sees, over the tables of [`data`].
+/// The views that are defined over the tables of [`data`].
 const VIEWS: [(&str, &str); 5] = [
     ("cheap", "SELECT id, shop, price FROM sales WHERE price < $limit ORDER BY id"),
     ("by_shop", "SELECT shop, count(*) AS n, max(price) AS top FROM cheap GROUP BY shop"),
     ("clocked", "SELECT id, now() AS seen FROM sales"),
-    // Two tables with keys in common, keys of their own, and a null each.
+    // Two tables with shared keys, unmatched keys, and one null key each.
     ("p", "SELECT nullif(id, 5) AS k, id * 10 AS x FROM sales WHERE id BETWEEN 1 AND 5"),
     ("q", "SELECT nullif(id, 7) AS k, id * 100 AS y FROM sales WHERE id BETWEEN 3 AND 7"),
 ];
 
-/// Values of `$name`.
+/// Returns the values of the `$name` parameters.
 fn params() -> [(String, Param); 3] {
     let param = |name: &str, value| (name.to_owned(), value);
     [param("limit", Param::Float(20.0)), param("shop", Param::Text("north".to_owned())), param("most", Param::Int(3))]
 }
 
-/// What a run is told apart by; none of it may change an answer.
+/// An execution configuration. None of its settings may change a result.
 #[derive(Debug, Clone, Copy)]
 struct Variant {
     name: &'static str,
@@ -63,12 +63,12 @@ struct Variant {
 }
 
 const VARIANTS: [Variant; 3] = [
-    Variant { name: "one part", partitions: 1, batch_rows: 8192, layout: Layout::OneFile },
-    Variant { name: "eight parts of many files in short batches", partitions: 8, batch_rows: 7, layout: Layout::ManyFiles },
-    Variant { name: "three parts, files backwards", partitions: 3, batch_rows: 64, layout: Layout::Backwards },
+    Variant { name: "one partition", partitions: 1, batch_rows: 8192, layout: Layout::OneFile },
+    Variant { name: "eight partitions, many files, short batches", partitions: 8, batch_rows: 7, layout: Layout::ManyFiles },
+    Variant { name: "three partitions, reversed files", partitions: 3, batch_rows: 64, layout: Layout::Backwards },
 ];
 
-/// The planner and the operators in this process.
+/// Plans and runs queries in this process.
 struct Single {
     local: Local,
     runtime: tokio::runtime::Runtime,
@@ -98,7 +98,8 @@ impl Single {
 
 impl Engine for Single {
     fn run(&self, sql: &str) -> Result<(SchemaRef, Vec<RecordBatch>), String> {
-        // On a thread of its own, because the caller may stand in another runtime; what is not optimised needs more stack.
+        // Use a new thread, because the caller may be inside another runtime. Unoptimized builds also need a larger
+        // stack.
         let run = || {
             let answer = self.runtime.block_on(self.local.run(sql)).map_err(|e| e.to_string())?;
             Ok((answer.schema, answer.batches))
@@ -108,7 +109,7 @@ impl Engine for Single {
     }
 }
 
-/// What an slt file writes for a column's type.
+/// The column types of an slt file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Column {
     Boolean,
@@ -203,7 +204,7 @@ fn scripts(folder: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Runs a file by an engine; says what went wrong.
+/// Runs one script on a backend, and returns the failure, if any.
 fn run(engine: &Arc<dyn Engine>, name: &str, file: &Path) -> Option<String> {
     let mut runner = Runner::new(|| async { Ok(Database(Arc::clone(engine))) });
     runner.with_column_validator(sqllogictest::strict_column_validator);
@@ -211,7 +212,7 @@ fn run(engine: &Arc<dyn Engine>, name: &str, file: &Path) -> Option<String> {
     Some(format!("{name}: {}: {}", file.display(), e.display(false)))
 }
 
-/// Runs all files by an engine; gives what went wrong.
+/// Runs all scripts on a backend, and returns the failures.
 fn run_all(engine: &Arc<dyn Engine>, name: &str) -> Vec<String> {
     files().iter().filter_map(|file| run(engine, name, file)).collect()
 }
@@ -236,8 +237,8 @@ fn a_cluster_answers_and_refuses_as_the_files_say() {
     let cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), Setup::workers(2));
     let mut wrong = Vec::new();
     for asking in [
-        Asking { name: "a cluster, one part", partitions: 1, layout: Layout::OneFile },
-        Asking { name: "a cluster, five parts of many files", partitions: 5, layout: Layout::ManyFiles },
+        Asking { name: "a cluster, one partition", partitions: 1, layout: Layout::OneFile },
+        Asking { name: "a cluster, five partitions, many files", partitions: 5, layout: Layout::ManyFiles },
     ] {
         let began = Instant::now();
         let engine: Arc<dyn Engine> = Arc::new(Distributed::new(&cluster, asking));

@@ -1,6 +1,8 @@
-//! Examples of Spark's guide to its ML library (<https://spark.apache.org/docs/latest/ml-features.html>, ml-statistics.html) as job files and
-//! queries, with the values that the guide gives. Where it gives none, or other rows stand in for its files, they are scikit-learn's
-//! and SciPy's: `python tests/reference/make_spark_examples.py`.
+//! The examples of Spark's MLlib guide (<https://spark.apache.org/docs/latest/ml-features.html> and
+//! `ml-statistics.html`), written as job files and queries.
+//!
+//! The expected values come from the guide. Where it gives none, or where other rows replace its data files, they come
+//! from scikit-learn and SciPy: `python tests/reference/make_spark_examples.py`.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use serde_json::{Value, json};
@@ -10,7 +12,7 @@ fn sheaf() -> Sheaf {
     Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"))
 }
 
-/// What feature steps make of a table, row by row. `more` are further sections of the job.
+/// Applies feature steps to a table and returns the rows. `more` holds further sections of the job.
 fn features(table: &str, steps: &str, more: &str) -> Vec<Value> {
     let sheaf = sheaf();
     sheaf.write("t.csv", table);
@@ -19,7 +21,7 @@ fn features(table: &str, steps: &str, more: &str) -> Vec<Value> {
     shown.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// The rows that a query gives over tables `t` and `u`, values in their order.
+/// Runs a query over CSV tables, and returns each row as an array of values.
 fn query(tables: &[(&str, &str)], sql: &str) -> Vec<Value> {
     let sheaf = sheaf();
     let mut arguments = vec!["sql".to_owned(), "--workers".into(), "1".into(), "-o".into(), "json".into(), sql.into()];
@@ -78,8 +80,8 @@ fn words_are_counted() {
 
 #[test]
 fn columns_are_selected() {
-    // Every value of `c` and of `d` stands once, so that both say as much; of equals the first column is kept.
-    // Spark's example prints that one, too: 18, 12, 15.
+    // All values of `c` and of `d` are distinct, so both have the same score, and the tie goes to the first column.
+    // Spark's example selects that one too: 18, 12, 15.
     let table = "clicked,a,b,c,d\n1,s0,s0,s18,s1.0\n0,s0,s1,s12,s0.0\n0,s1,s0,s15,s0.1\n";
     let classes = "columns: {target: clicked}\ntrain: {algorithm: logistic_regression}\n";
     let kept = |rows: &[Value]| rows[0].as_object().unwrap().keys().cloned().collect::<Vec<_>>();
@@ -96,7 +98,8 @@ fn columns_are_selected() {
     assert_eq!(kept(&rows), ["f6", "label"]);
 
     let table = "f1,f2,f3,f4,f5,f6\n6,7,0,7,6,0\n0,9,6,0,5,9\n0,9,3,0,5,5\n0,9,8,5,6,4\n8,9,6,5,4,4\n8,9,6,0,0,0\n";
-    // Spark divides by n - 1, this step by n as scikit-learn does: 8.0 is 8.0 * 5 / 6.
+    // Spark divides the variance by n - 1, and this step by n as scikit-learn does, so Spark's threshold of 8.0 becomes
+    // 8.0 * 5 / 6.
     let rows = features(table, "[{select: {columns: '*', by: variance, above: 6.6667}}]", "");
     assert_eq!(kept(&rows), ["f1", "f3", "f4", "f6"]);
 }
@@ -108,7 +111,8 @@ fn numbers_are_scaled_and_binned() {
     close(&column(&rows, "b"), &[0.01, 0.1, 1.0]);
     close(&column(&rows, "c"), &[-1.0, -0.5, 1.0]);
     let rows = features("hour\n18\n19\n8\n5\n2.2\n", "[{quantile_bins: {columns: hour, bins: 3}}]", "");
-    // scikit-learn's KBinsDiscretizer; Spark's edges are values themselves, so that 5 has the bin above.
+    // The bins are those of scikit-learn's `KBinsDiscretizer`. Spark uses data values as edges, which puts 5 in the
+    // next bin.
     close(&column(&rows, "hour"), &[2.0, 2.0, 1.0, 0.0, 0.0]);
 }
 
@@ -125,7 +129,8 @@ fn categories_become_numbers() {
 #[test]
 fn principal_components_are_those_of_spark() {
     let rows = features("a,b,c,d,e\n0,1,0,7,0\n2,0,3,4,5\n4,0,0,6,7\n", "[{pca: {columns: '*', components: 2}}]", "");
-    // Spark does not centre, which moves all rows alike; a component has no sign.
+    // Spark does not center the data, and the sign of a component is arbitrary, so compare differences between rows up
+    // to the sign.
     let spark = [
         [1.6485728230883807, -4.645104331781534, -6.428880535676489],
         [-4.013282700516296, -1.1167972663619026, -5.337951427775355],
@@ -147,7 +152,7 @@ fn hypotheses_have_p_values() {
 
 #[test]
 fn near_vectors_and_like_sets_are_found() {
-    // The pairs that locality-sensitive hashing looks for, all of them.
+    // Compute exactly the pairs that Spark's locality-sensitive hashing approximates.
     let (a, b) = ("id,v\n0,1 1\n1,1 -1\n2,-1 -1\n3,-1 1\n", "id,v\n4,1 0\n5,-1 0\n6,0 1\n7,0 -1\n");
     let near = "SELECT t.id, u.id AS other FROM t CROSS JOIN u WHERE array_distance(
         CAST(string_to_array(t.v, ' ') AS DOUBLE[]), CAST(string_to_array(u.v, ' ') AS DOUBLE[])) < 1.5 ORDER BY t.id, u.id";
@@ -181,13 +186,15 @@ predict: {tables: {t: new.csv}, to: scored/}
     let scored = "SELECT probability FROM s ORDER BY id";
     let shown = sheaf.run(&["sql", "--workers", "1", "--table", "s=scored/", "-o", "json", scored]).succeeded();
     let found: Vec<Value> = shown.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    // Spark's ten steps stop before the optimum, which scikit-learn's CountVectorizer and LogisticRegression(C=250) find.
+    // Spark stops after ten iterations, before the optimum. The expected values are the optimum from scikit-learn's
+    // `CountVectorizer` and `LogisticRegression(C=250)`.
     let expected = [0.5410073801862678, 0.03202398793018841, 0.9370920541560132, 0.011599423472506665];
     let near = column(&found, "probability").iter().zip(expected).all(|(a, b): (&f64, f64)| (a - b).abs() < 1e-5);
     assert!(near, "{found:?}");
 }
 
-/// The result of a job over a table, as a search (ml-tuning.html), which scores the table `new`.
+/// Runs a job with these sections over `t.csv`, scores `new.csv`, and returns the result. The search examples are from
+/// `ml-tuning.html`.
 fn searched(sheaf: &Sheaf, sections: &str) -> Value {
     let head = "version: 1\nname: guide\ntables: {t: t.csv}\ncolumns: {target: label, key: id}\npredict: {tables: {t: new.csv}, to: out/}";
     sheaf.write("job.yaml", &format!("{head}\n{sections}"));
@@ -201,7 +208,7 @@ fn predicted(sheaf: &Sheaf) -> Vec<f64> {
     column(&shown.stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect::<Vec<_>>(), "prediction")
 }
 
-/// The guide's grid, over texts in which one word tells the class as in its own.
+/// Uses the guide's grid, over texts in which one word determines the class, as in the guide's data.
 #[test]
 fn cross_validator() {
     let sheaf = sheaf();
@@ -215,7 +222,8 @@ tune: {folds: 2, metric: auc, space: {features.hash_words.numFeatures: [10, 100,
     assert_eq!(predicted(&sheaf), [1.0, 1.0, 0.0]);
 }
 
-/// Twelve settings by validation rows, and penalties that are drawn. The rows lie on a line, so the least penalty must win.
+/// Runs a grid of twelve settings on validation rows, and a random search over penalties. The data is exactly linear,
+/// so the smallest penalty must win.
 #[test]
 fn train_validation_split_and_random_hyperparameters() {
     let sheaf = sheaf();
@@ -238,7 +246,8 @@ tune: {space: {train.l2: [0.1, 0.01], train.fitIntercept: [false, true], train.l
     within(1e-6, &predicted(&sheaf), &[20.996894149729766]);
 }
 
-/// Spark's scalers do not centre. scikit-learn 1.9: RobustScaler(with_centering=False), StandardScaler(with_mean=False).
+/// Spark's scalers do not center by default. The expected values come from scikit-learn 1.9:
+/// `RobustScaler(with_centering=False)` and `StandardScaler(with_mean=False)`.
 #[test]
 fn robust_scaler_and_standard_scaler() {
     let steps = "[{robust: {columns: a, center: false}}, {standardize: {columns: b, center: false}}]";
@@ -253,7 +262,7 @@ fn robust_scaler_and_standard_scaler() {
     );
 }
 
-/// Rows that did not train get the mean target of their category, and that of all rows where it is new.
+/// Test rows get the mean training target of their category, or the overall mean if the category is new.
 #[test]
 fn target_encoder() {
     let table = "kind,label,part\na,0,test\nb,0,test\nc,0,test\na,1,train\na,2,train\na,6,train\nb,7,train\nb,9,train\n";
@@ -262,18 +271,19 @@ fn target_encoder() {
     close(&column(&rows[..3], "kind"), &[3.0, 8.0, 5.0]);
 }
 
-/// Spark's ln((n + 1) / (d + 1)), without the collisions of its twenty slots.
+/// Uses Spark's IDF, ln((n + 1) / (d + 1)), but without the collisions of the example's twenty hash buckets.
 #[test]
 fn tf_idf() {
     let table =
         "id,text\n0,Hi I heard about Spark\n1,I wish Java could use case classes\n2,Logistic regression models are neat\n";
     let rows = features(table, r"[{tf_idf: {columns: text, pattern: '\S+', idf: spark, norm: none}}]", "");
     let (once, twice) = (std::f64::consts::LN_2, 0.28768207245178085);
-    // about, heard, hi, i, spark
+    // The terms are: about, heard, hi, i, spark.
     within(1e-6, &column(rows[0]["text"].as_array().unwrap(), "value"), &[once, once, once, twice, once]);
 }
 
-/// Sixty rows in the place of Spark's data files: two numbers, and further columns made of the id and them.
+/// Generates sixty rows that replace Spark's data files. They have an ID, two numbers, and the columns that `more`
+/// computes from those.
 fn sixty(names: &str, more: impl Fn(u32, u32, u32) -> String) -> String {
     let row = |id: u32| {
         let x = id * 7 % 23;
@@ -289,14 +299,15 @@ fn class(id: u32, x: u32, y: u32) -> u32 {
 
 const NEW: &str = "id,x,y\n0,2,3\n1,10,8\n2,20,16\n3,12,1\n";
 
-/// The rows of a query over what jobs have written.
+/// Runs a query over the outputs of earlier jobs, and returns its rows.
 fn asked(sheaf: &Sheaf, tables: &[&str], sql: &str) -> Vec<Value> {
     let mut arguments = vec!["sql", "--workers", "1", "-o", "json", sql];
     arguments.extend(tables.iter().flat_map(|table| ["--table", *table]));
     sheaf.run(&arguments).succeeded().stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// regParam 0.3 and elasticNetParam 0.8. scikit-learn 1.9: LogisticRegression(C=1/18, l1_ratio=0.8, solver="saga", tol=1e-13).
+/// Uses `regParam` 0.3 and `elasticNetParam` 0.8. The expected values come from scikit-learn 1.9:
+/// `LogisticRegression(C=1/18, l1_ratio=0.8, solver="saga", tol=1e-13)`.
 #[test]
 fn multiclass_logistic_regression_with_elastic_net() {
     let sheaf = sheaf();
@@ -308,7 +319,8 @@ evaluate: {metrics: [log_loss]}";
     assert_eq!(predicted(&sheaf), [1.0, 1.0, 2.0, 2.0]);
 }
 
-/// A job for each class, and the likeliest by SQL. scikit-learn 1.9: OneVsRestClassifier(LogisticRegression(C=inf, tol=1e-12)).
+/// Trains one job per class and picks the most likely class in SQL. The expected values come from scikit-learn 1.9:
+/// `OneVsRestClassifier(LogisticRegression(C=inf, tol=1e-12))`.
 #[test]
 fn one_vs_rest() {
     let sheaf = sheaf();
@@ -326,7 +338,8 @@ fn one_vs_rest() {
     within(1e-6, &column(&rows, "best"), &[0.8960546221882199, 0.3877140599128623, 0.6918469076133018, 0.6343343171166582]);
 }
 
-/// The Gaussian family with one feature: the job fits, SQL sums up. SciPy 1.17: linregress(x, y), the AIC by norm.logpdf.
+/// Fits the Gaussian family with one feature, and computes the summary statistics in SQL. The expected values come from
+/// SciPy 1.17: `linregress(x, y)`, and `norm.logpdf` for the AIC.
 #[test]
 fn generalized_linear_regression() {
     let (sheaf, table) = (sheaf(), sixty("label", |_, _, y| y.to_string()));
@@ -346,7 +359,8 @@ fn generalized_linear_regression() {
     );
 }
 
-/// scikit-learn 1.9, of x, y, u and v: f_classif gives p = 1e-16, 0.129, 0.091 and 1; mutual_info_classif 0.549, 0.115, 0.032 and 0.
+/// For x, y, u and v, scikit-learn 1.9's `f_classif` gives the p-values 1e-16, 0.129, 0.091 and 1, and
+/// `mutual_info_classif` gives 0.549, 0.115, 0.032 and 0.
 #[test]
 fn columns_are_selected_by_information_share_and_p() {
     let table = sixty("u,v,label", |id, x, _| format!("{},{},{}", id % 9, id % 2, x + id % 9 > 14));
@@ -359,7 +373,7 @@ fn columns_are_selected_by_information_share_and_p() {
     }
 }
 
-/// SciPy 1.17 and scikit-learn 1.9: `tests/reference/make_spark_examples.py`.
+/// The expected values come from SciPy 1.17 and scikit-learn 1.9; see `tests/reference/make_spark_examples.py`.
 #[test]
 fn tests_in_sql_are_those_of_scipy() {
     let cases = [
@@ -388,7 +402,7 @@ fn tests_in_sql_are_those_of_scipy() {
     close(&found, &cases.map(|(_, value)| value));
 }
 
-/// Both halves of the example: the binomial family, and the multinomial one over the same two classes.
+/// Covers both parts of the example: the binomial family, and the multinomial family over the same two classes.
 #[test]
 fn logistic_regression_with_elastic_net() {
     let sheaf = sheaf();
@@ -403,7 +417,8 @@ fn logistic_regression_with_elastic_net() {
     within(1e-5, &losses, &[0.20772573443296938, 0.20556881609881306]);
 }
 
-/// The winner of the guide's grid on the last fifth of the rows, and what it predicts once it has learnt from all.
+/// Checks the best setting of the guide's grid on the last fifth of the rows, and its predictions after refitting on
+/// all rows.
 #[test]
 fn train_validation_split() {
     let sheaf = sheaf();
@@ -416,7 +431,8 @@ tune: {metric: rmse, space: {train.l2: [0.1, 0.01], train.fitIntercept: [false, 
     within(1e-5, &predicted(&sheaf), &[12.736480843247382, 30.749567201705712, 56.775281789324225, 18.70872891917674]);
 }
 
-/// Of columns with 23, 10 and 11 values one has categories, which are shown as text.
+/// Of the columns with 23, 10 and 11 distinct values, only the second becomes categorical. Categories are shown as
+/// strings.
 #[test]
 fn vector_indexer() {
     let table = sixty("ten,eleven", |id, _, _| format!("{},{}", f64::from(id % 10) / 2.0, id % 11));
@@ -427,7 +443,8 @@ fn vector_indexer() {
     );
 }
 
-/// Spark's own numbers are random. What it promises: three of them, the mean over the words, of which unknown ones count as zeros.
+/// Spark's values are random, so check its documented properties: a vector has three components and is the mean over
+/// the words, with unknown words counting as zeros.
 #[test]
 fn word2vec() {
     let table = "text,label,part\nHi I heard about Spark,1,train\nI wish Java could use case classes,1,train\n\

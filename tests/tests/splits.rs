@@ -1,4 +1,5 @@
-//! Splits by time, group and tables through whole jobs: which rows are where, and the same bits on any cluster.
+//! Data splits in complete jobs: by time, by group, by table and stratified. The tests check which rows land in each
+//! split, and that the result does not depend on the cluster.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fmt::Write as _;
@@ -16,7 +17,7 @@ train: {algorithm: logistic_regression, l2: 0.01}
 evaluate: {metrics: [auc, log_loss]}
 ";
 
-/// Twenty shops on a hundred days from the first of January 2026.
+/// Writes the sales of twenty shops on a hundred days, starting on January 1, 2026.
 fn sheaf() -> Sheaf {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     let mut rows = String::from("shop,day,kind,visitors,busy\n");

@@ -1,5 +1,5 @@
-//! `sheaf sql` on clusters of real processes, by hand and embedded: every output format, parameters, limits, errors with
-//! their exit codes, and a Ctrl-C that stops the work. Beside it `sheaf data head` and `sheaf data schema`.
+//! The `sheaf sql` command on standalone and embedded clusters: output formats, parameters, limits, errors with their
+//! exit codes, and Ctrl-C. This module also tests `sheaf data head` and `sheaf data schema`.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod drain;
@@ -37,10 +37,10 @@ fn cluster() -> Cluster {
 #[track_caller]
 fn exits(outcome: &Outcome, code: i32, part: &str) {
     assert_eq!(outcome.code, code, "{outcome:?}");
-    assert!(outcome.stderr.contains(part), "`{part}` is not said:\n{outcome:?}");
+    assert!(outcome.stderr.contains(part), "`{part}` is missing from:\n{outcome:?}");
 }
 
-/// Arguments of a question over both tables.
+/// Returns the arguments of a query over both tables.
 fn ask<'a>(sql: &'a str, more: &[&'a str]) -> Vec<&'a str> {
     let tables = ["--table", "t=data/parts/", "--table", "c=data/cities.csv", "--delimiter", ";", "--null", "NA"];
     [&["sql", sql], &tables[..], more].concat()
@@ -69,13 +69,13 @@ fn a_cluster_answers_in_every_format() {
     let csv = cluster.run(&ask(JOIN, &["-o", "csv"])).succeeded().stdout;
     assert_eq!(csv, format!("country,n,first\n{}", rows.iter().map(as_csv).collect::<String>()));
 
-    // For a first look any rows will do.
+    // Ad-hoc queries allow `LIMIT` without `ORDER BY`.
     assert_eq!(
         lines(&cluster.run(&ask("SELECT 1 AS one FROM t LIMIT 3", &["-o", "json"])).succeeded()),
         vec![json!({"one": 1}); 3]
     );
 
-    // Into a file by its ending, and into a pipe: the same bytes but for nothing.
+    // Writing to a file, with the format taken from its extension, gives the same rows as writing to standard output.
     cluster.run(&ask(JOIN, &["--to", "out.parquet"])).succeeded();
     let written = read_parquet(&cluster.folder().join("out.parquet"));
     assert_eq!(written.iter().map(RecordBatch::num_rows).sum::<usize>(), 3);
@@ -92,7 +92,7 @@ fn a_cluster_answers_in_every_format() {
     cluster.finish();
 }
 
-/// Statements from standard input, and parameters.
+/// Checks statements from standard input, and parameters.
 fn statements(cluster: &Cluster) {
     let mut command = cluster.command(&["sql", "--table", "t=data/parts/", "--set", "most=2", "-o", "csv"]);
     let began = Instant::now();
@@ -120,7 +120,7 @@ fn limits(cluster: &Cluster) {
     let over = cluster.run(&ask(many, &["--to", "much.csv", "--max-bytes", "10KiB"]));
     exits(&over, 8, "the answer has more than 10.0 KiB: take fewer columns or rows, or give a larger --max-bytes");
     assert!(!cluster.folder().join("much.csv").exists());
-    // Whoever stops reading is no error.
+    // A closed output pipe is not an error.
     let mut child = cluster.command(&ask(many, &["-o", "csv"])).stdout(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
     assert!(child.wait().unwrap().success());
@@ -150,16 +150,16 @@ fn an_embedded_cluster_answers_the_same() {
     let embedded = sheaf.run(&ask(JOIN, &["--workers", "2", "-o", "csv", "--pid-file", "pids"])).succeeded();
     assert!(embedded.stdout.starts_with("country,n,first\nch,") && embedded.stdout.lines().count() == 4, "{embedded:?}");
     for pid in std::fs::read_to_string(sheaf.folder().join("pids")).unwrap().lines() {
-        assert!(!sheaf_tests::process::alive(pid.parse().unwrap()), "worker {pid} is left");
+        assert!(!sheaf_tests::process::alive(pid.parse().unwrap()), "worker {pid} is still running");
     }
     let mut command = sheaf.command(&ask(JOIN, &[]));
-    // No context of whoever runs the tests.
+    // Hide the contexts of the user who runs the tests.
     command.env("SHEAF_CONFIG_DIR", sheaf.folder().join("none"));
     let none = finish(command);
     exits(&none, 2, "or --workers N for a cluster of this command's own");
 }
 
-/// Processor time of a process so far, in clock ticks.
+/// Returns the CPU time of a process so far, in clock ticks.
 fn ticks(pid: u32) -> u64 {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
@@ -169,7 +169,7 @@ fn ticks(pid: u32) -> u64 {
 #[test]
 fn ctrl_c_stops_the_work() {
     let mut cluster = cluster();
-    // Work that comes in small steps: an engine can stop between two batches, not within one.
+    // Use many small pieces of work, because DataFusion can only cancel between batches.
     let step = "SELECT sum(levenshtein(repeat(city, 30), repeat(part, 30))) AS n FROM t";
     let endless = vec![step; 90].join(" UNION ALL ");
     let nodes = [cluster.coordinator().pid(), cluster.worker(1).pid(), cluster.worker(2).pid()];
@@ -180,7 +180,7 @@ fn ctrl_c_stops_the_work() {
     wait_for("the query to run", || (used() > before + 50).then_some(()));
     Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
     exits(&collect(child, began), 130, "interrupted; the query was cancelled");
-    // A tenth of a second in which nobody computes.
+    // Wait for a tenth of a second in which the cluster uses almost no CPU time.
     wait_for("the work to stop", || {
         let before = used();
         std::thread::sleep(Duration::from_millis(100));
@@ -246,7 +246,8 @@ train: {algorithm: logistic_regression}
 write: {features: out/matrix/}
 ";
 
-/// What `data head --after features` shows is what `write.features` writes, where steps are fitted over all rows.
+/// `data head --after features` shows exactly what `write.features` writes, provided that its steps are fitted on all
+/// rows.
 #[test]
 fn features_are_looked_at_as_they_are_written() {
     let sheaf = Sheaf::new(PROGRAM);

@@ -1,5 +1,5 @@
-//! A cluster that stands for weeks and is used by several people: answers that nobody reads, slow ways to it, a system that
-//! cleans its temporary files, a coordinator that dies under a question.
+//! Problems of a long-running, shared cluster: unread query results, slow client connections, cleanup of temporary
+//! files by the operating system, and a coordinator crash during a query.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::{Path, PathBuf};
@@ -10,10 +10,10 @@ use sheaf_runtime::pki::Enrolling;
 use sheaf_tests::chaos::{Network, Proxy};
 use sheaf_tests::{Cluster, Setup, write_parts};
 
-/// Some 18 MB that do not compress.
+/// A query with about 18 MB of incompressible output.
 const LARGE: &str = "SELECT t.id, u.id AS n, md5(CAST(t.id * 100 + u.id AS VARCHAR)) AS a, md5(CAST(t.id - u.id * 7000 AS VARCHAR)) AS b, \
                      md5(CAST(t.id + u.id * 9000 AS VARCHAR)) AS c, md5(CAST(t.id * u.id AS VARCHAR)) AS d FROM t CROSS JOIN (SELECT id FROM t WHERE id < 50) AS u";
-/// Rows meet rows of other files: workers read what others wrote.
+/// Joins rows across files, so that workers read each other's shuffle data.
 const JOIN: &str = "SELECT count(*) AS n FROM t JOIN t AS u ON t.id = u.id + 1";
 
 fn start(setup: Setup) -> Cluster {
@@ -38,7 +38,7 @@ fn answers_that_nobody_reads_hold_nobody_up() {
     let unread = |_| -> Child { cluster.command(&question(LARGE, &[])).stdout(Stdio::piped()).spawn().unwrap() };
     let mut unread: Vec<Child> = (0..3).map(unread).collect();
     joins(&cluster);
-    // Each of them is there to its end, once somebody reads.
+    // A result is still complete when it is eventually read.
     let rows = std::io::read_to_string(unread[0].stdout.take().unwrap()).unwrap().lines().count();
     assert_eq!(rows, 3000 * 50 + 1);
     for mut child in unread {
@@ -52,7 +52,7 @@ fn answers_that_nobody_reads_hold_nobody_up() {
 fn an_answer_comes_over_a_slow_way() {
     let cluster = start(Setup::workers(1));
     let way = Proxy::new(cluster.address());
-    // Ten seconds for what a connection takes in without a word from its reader.
+    // At this rate, the data in one HTTP/2 connection window takes about ten seconds to arrive.
     way.set(Network { bytes_a_second: 1_500_000, ..Network::default() });
     let address = way.address.to_string();
     let answer = cluster.run(&question(LARGE, &["--addr", &address, "--to", "large.parquet"])).succeeded();
@@ -64,12 +64,12 @@ fn an_answer_comes_over_a_slow_way() {
 fn temporary_files_may_be_cleaned_away() {
     let mut cluster = start(Setup::workers(0));
     cluster.announce(&["not in the cluster", "lost", "disconnected"]);
-    // Sockets have no room for the name of a folder like this one.
+    // This path is too long to hold a Unix domain socket.
     let deep = cluster.folder().join("a-folder-for-temporary-files-whose-name-is-long".repeat(3));
     std::fs::create_dir(&deep).unwrap();
     cluster.kill_coordinator();
     cluster.start_coordinator_with(&[("TMPDIR", deep.to_str().unwrap())]);
-    // Those that have a folder of their own.
+    // The harness gives these workers their own temporary directories.
     let workers = [2, 4];
     for number in workers {
         cluster.start_worker(number);
@@ -83,7 +83,7 @@ fn temporary_files_may_be_cleaned_away() {
         }
     }
     joins(&cluster);
-    // A worker that comes now is reached by connections that are not there yet.
+    // A restarted worker can only be reached through new connections.
     assert!(cluster.terminate_worker(4).success());
     cluster.start_worker(4);
     cluster.wait_joined(4);
@@ -145,7 +145,7 @@ fn a_log_has_a_line_for_each_tree() {
     cluster.finish();
 }
 
-/// The log takes entries of 256 KiB, and a status of gRPC has three bytes for each that is not ASCII.
+/// Raft log entries are limited to 256 KiB, and a gRPC status encodes each non-ASCII byte as three.
 #[test]
 fn an_error_that_quotes_a_huge_cell_arrives() {
     let mut cluster = start(Setup::workers(1));
@@ -180,13 +180,14 @@ fn a_job_whose_order_is_gone_hides_no_other() {
     cluster.finish();
 }
 
-/// docs/operations/security.md promises thirteen days, and a certificate is up to one day old.
+/// `docs/operations/security.md` promises that workers survive an outage of thirteen days, and a certificate may
+/// already be one day old.
 #[test]
 fn certificates_outlive_a_coordinator_that_is_away() {
     assert_eq!(Enrolling::at("pki").life, Duration::from_secs(14 * 86_400));
 }
 
-/// A wrong flag ends with 2 and a used token with 4, however often they are tried.
+/// An invalid flag (exit code 2) or a used token (exit code 4) fails the same way on every restart.
 #[test]
 fn units_give_up_where_another_start_cannot_help() {
     let units = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/systemd");
@@ -196,7 +197,7 @@ fn units_give_up_where_another_start_cannot_help() {
     }
 }
 
-/// Folders of queries on the workers' disks.
+/// Lists the shuffle directories on the workers' disks.
 fn exchanged(cluster: &Cluster) -> Vec<PathBuf> {
     let below = |folder: &Path| -> Vec<PathBuf> {
         std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect()

@@ -1,5 +1,7 @@
-//! What survives: a job whose coordinator dies behind every journal entry, around its checkpoints and
-//! while it is asked to stop; what workers keep meanwhile; and what ends when nothing can go on.
+//! Coordinator crash recovery.
+//!
+//! A job must survive a crash after every journal entry, around its outputs and around its checkpoints, and workers
+//! must keep their caches in the meantime. The last tests cover workers that have no coordinator.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use sheaf_tests::cluster::PATIENCE;
 use sheaf_tests::process::wait_for;
 use sheaf_tests::{Cluster, Setup, Sheaf, write_parts};
 
-/// What processes say while their coordinator is away.
+/// Fragments of the warnings that are expected while the coordinator is down.
 const AWAY: &[&str] =
     &["not in the cluster", "crashing", "lost", "disconnected", "cannot be used, training starts over", "shard failed"];
 
@@ -43,9 +45,9 @@ publish: {{model: survivor, alias: best}}
     )
 }
 
-/// A small checkpoint, which stands in the log itself.
+/// A feature step that gives a small checkpoint, which is stored in the Raft log itself.
 const NARROW: &str = "one_hot: city";
-/// A wide one, which is an object in the store.
+/// A feature step that gives a large checkpoint, which is stored as an object.
 const WIDE: &str = "hash: {columns: city, size: 4096, as: place}";
 
 fn cluster(workers: usize, job_text: &str) -> Cluster {
@@ -56,7 +58,7 @@ fn cluster(workers: usize, job_text: &str) -> Cluster {
     cluster
 }
 
-/// The same job on the same cluster, and nothing happens.
+/// Runs the job on the cluster without any faults.
 fn undisturbed(cluster: &mut Cluster) -> Value {
     let job = cluster.submit("job.yaml", &[]);
     let shown = cluster.wait_end(&job);
@@ -64,7 +66,8 @@ fn undisturbed(cluster: &mut Cluster) -> Value {
     shown
 }
 
-/// Everything that a result says, but for times, who did it, and which job it was.
+/// Returns a job's result without the parts that vary between runs: the job ID, the parameters, the timings and the
+/// model version.
 fn essence(cluster: &Cluster, shown: &Value) -> Value {
     cluster.model_of(shown);
     let mut result = shown["result"].clone();
@@ -90,12 +93,12 @@ fn phase<'v>(shown: &'v Value, name: &str) -> &'v Value {
     shown["result"]["work"].as_array().unwrap().iter().find(|work| work["phase"] == name).unwrap()
 }
 
-/// A process that is ended whatever happens.
+/// A child process that is killed on drop.
 struct Killed(Child);
 
 impl Killed {
     fn end(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -112,11 +115,11 @@ fn a_coordinator_that_dies_behind_every_journal_entry() {
     let mut cluster = cluster(2, &job(NARROW, 150));
     let expected = undisturbed(&mut cluster);
     assert_eq!(versions(&cluster), 1);
-    // The same model would keep its version, and nothing would be written.
+    // Delete the registry, because an identical model would keep its version and not be published again.
     std::fs::remove_dir_all(cluster.folder().join("store/models")).unwrap();
     let pids = [cluster.worker(1).pid(), cluster.worker(2).pid()];
 
-    // Once more in good order, with a state folder that nobody else gets meanwhile.
+    // Check that a second coordinator cannot use the state directory, and then stop the first one gracefully.
     let state = cluster.folder().join("state").to_string_lossy().into_owned();
     let second = cluster.run(&["coordinator", "--listen", "127.0.0.1:0", "--state", &state, "--store", "store"]);
     assert_ne!(second.code, 0);
@@ -134,7 +137,7 @@ fn a_coordinator_that_dies_behind_every_journal_entry() {
         cluster.until(&format!("a crash at {point}"), |cluster| cluster.coordinator().exited());
     }
     cluster.start_coordinator();
-    // The key is in the log since before the first crash.
+    // The idempotency key was logged before the first crash.
     let again = cluster.run(&submit).succeeded().json();
     assert_eq!(again["fresh"], false, "{again}");
     let job = cluster.follow(again["job"].as_str().unwrap());
@@ -142,11 +145,11 @@ fn a_coordinator_that_dies_behind_every_journal_entry() {
     assert_eq!(essence(&cluster, &shown), essence(&cluster, &expected));
     assert_eq!(shown["restarts"], 10, "{shown:#}");
     assert_eq!(versions(&cluster), 1, "the job published once");
-    assert_eq!([cluster.worker(1).pid(), cluster.worker(2).pid()], pids, "the workers lived through it");
+    assert_eq!([cluster.worker(1).pid(), cluster.worker(2).pid()], pids, "the workers must not have restarted");
     cluster.finish();
 }
 
-/// Name and bytes of every file of results below `more/`.
+/// Returns the path and content of every output file under `more/`.
 fn written(cluster: &Cluster) -> Vec<(PathBuf, Vec<u8>)> {
     let folders = ["prepared", "features", "scored"].map(|name| cluster.folder().join("more").join(name));
     let parts = folders.into_iter().flat_map(files).filter(|file| file.extension().is_some_and(|e| e == "parquet"));
@@ -176,9 +179,9 @@ write: {prepared: more/prepared/, features: more/features/}\n";
     cluster.start_coordinator();
     let shown = cluster.wait_end(&job);
     assert_eq!(essence(&cluster, &shown), essence(&cluster, &expected));
-    assert!(written(&cluster) == first, "other bytes");
+    assert!(written(&cluster) == first, "the outputs differ");
     let left = files(cluster.folder().join("more")).into_iter().filter(|f| f.file_name().unwrap().as_encoded_bytes()[0] == b'.');
-    assert_eq!(left.count(), 0, "temporary folders are left");
+    assert_eq!(left.count(), 0, "temporary directories were left behind");
     cluster.finish();
 }
 
@@ -193,7 +196,7 @@ fn training_goes_on_from_a_checkpoint_with_what_workers_have_cached() {
     let shown = cluster.wait_end(&job);
     let from = job.lines().into_iter().find(|line| line.text.starts_with("goes on from the checkpoint")).unwrap();
     assert!(from.step >= Some(2), "{from:?}");
-    assert_eq!(phase(&shown, "train")["bytes_read"], 0, "the worker had everything: {shown:#}");
+    assert_eq!(phase(&shown, "train")["bytes_read"], 0, "all shards must have been cached: {shown:#}");
     let expected = undisturbed(&mut cluster);
     assert_eq!(essence(&cluster, &shown), essence(&cluster, &expected));
     assert!(shown["result"]["training"]["loss"].as_array().unwrap().len() > 20);
@@ -210,7 +213,7 @@ fn a_damaged_checkpoint_is_noticed_and_none_is_left_behind() {
         let job = cluster.submit("job.yaml", &[]);
         cluster.coordinator().wait(PATIENCE);
         let folder = cluster.folder().join(format!("store/jobs/{}/checkpoints", job.id));
-        // What the log names, and what came before it or was to come after it.
+        // Expect the checkpoint that the log points to, and either its predecessor or its uncommitted successor.
         let objects = files(folder.clone());
         assert_eq!(objects.len(), 2, "{objects:?}");
         for object in objects.iter().filter(|_| damaged) {

@@ -1,5 +1,5 @@
-//! Queries: the 22 of TPC-H and a list of everything else that a plan can take apart wrongly, each compared with
-//! one process of the plain query engine over the same files.
+//! Differential tests against single-process DataFusion over the same files: the 22 TPC-H queries, and further queries
+//! that a distributed plan could get wrong.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use sheaf_tests::cluster::LOOK;
 use sheaf_tests::queries::{Answer, Plain, Settings, Statement, disagreements, plain, readings, statements, tables};
 use sheaf_tests::{Cluster, Setup};
 
-/// Tables of a scale factor, and the odd ones.
+/// Writes the TPC-H tables at a scale factor, and the tables with edge cases.
 fn write_tables(folder: &Path, scale: f64) {
     let began = Instant::now();
     tables::write(folder, scale);
@@ -24,7 +24,8 @@ fn all() -> Vec<Statement> {
     [statements::standard(), statements::more()].concat()
 }
 
-/// If this fails a statement has more than one answer, or the comparison is too strict: then no gate means anything.
+/// A failure means that a statement is nondeterministic or that the comparison is too strict. The other tests here
+/// would then be meaningless.
 #[test]
 #[ignore = "full tier"]
 fn the_reference_does_not_depend_on_its_settings() {
@@ -51,7 +52,8 @@ fn a_cluster_answers_every_kind_of_query_as_one_process_does() {
     gate(&statements::more(), 0.01);
 }
 
-/// Asks a coordinator with two workers, with 1 and with 16 partitions in turn, over tables of a scale factor.
+/// Runs the statements on a cluster with two workers, alternating between 1 and 16 partitions, and compares the results
+/// with DataFusion's.
 fn gate(statements: &[Statement], scale: f64) {
     let setup = Setup { memory: "512MiB".to_owned(), ..Setup::workers(2) };
     let cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), setup);
@@ -73,7 +75,7 @@ fn gate(statements: &[Statement], scale: f64) {
     cluster.finish();
 }
 
-/// The cluster's answer, as `sheaf sql` writes it.
+/// Runs a statement through `sheaf sql` and reads back its result.
 fn ask(cluster: &Cluster, data: &Path, statement: &Statement, partitions: &str) -> Result<Answer, String> {
     let file: PathBuf = cluster.folder().join(format!("{}-{partitions}.parquet", statement.name));
     let tables = plain::names(data).into_iter().filter(|table| statement.sql.contains(table.as_str()));
@@ -88,10 +90,11 @@ fn ask(cluster: &Cluster, data: &Path, statement: &Statement, partitions: &str) 
     }
 }
 
-/// The longest that one statement may take.
+/// The timeout of one statement.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Runs a command to its end: its exit code and what it said. One that hangs is ended and is an error.
+/// Runs a command, and returns its exit code and standard error. A command that times out is killed and reported as an
+/// error.
 fn run(cluster: &Cluster, arguments: &[&str]) -> Result<(Option<i32>, String), String> {
     let said = cluster.folder().join("said.txt");
     let mut command = cluster.command(arguments);
@@ -103,7 +106,7 @@ fn run(cluster: &Cluster, arguments: &[&str]) -> Result<(Option<i32>, String), S
             child.wait().unwrap();
             let log = cluster.log();
             let panics: Vec<&str> = log.lines().skip_while(|line| !line.contains("panicked at")).take(3).collect();
-            return Err(format!("it hangs: ended after {LIMIT:?}; the coordinator's panics: {panics:?}"));
+            return Err(format!("timed out after {LIMIT:?}; the coordinator's panics: {panics:?}"));
         }
         std::thread::sleep(LOOK);
     }

@@ -1,4 +1,5 @@
-//! The tree's nodes stand twice, since `learn` and `cluster` do not know each other: they must mean the same.
+//! Reduction tree consistency. The crates `learn` and `cluster` do not depend on each other, so each defines its own
+//! `Block`. The two must agree.
 
 use sheaf_cluster::coverage;
 use sheaf_learn::tree;

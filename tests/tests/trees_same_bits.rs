@@ -1,6 +1,8 @@
-//! The promise for boosted trees with real processes: one model hash for any number of workers and kernel levels, asked
-//! twice with caches dropped, spilled, with a worker killed, one that joins, a coordinator killed; text and missing
-//! values go in as they are; what is published predicts.
+//! Bit-for-bit reproducibility of tree models with real processes.
+//!
+//! The model hash must not depend on the number of workers, the SIMD instruction set, paranoid mode, spilling, a killed
+//! or joining worker, or a killed coordinator. The tests use string columns and missing values without preprocessing,
+//! and check that the published models predict.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod objectives;
@@ -28,7 +30,8 @@ const MANY: &str = "{algorithm: gradient_boosting, task: multiclass, trees: 8, m
 
 const ISOLATION: &str = "{algorithm: isolation_forest, trees: 20, max_samples: 64, contamination: 0.05}";
 
-/// A job over seven files with uneven row groups: `age` has missing values, `city` is text, `zone` a code.
+/// Returns a job over seven files with uneven row groups. `age` has missing values, `city` is a string and `zone` is an
+/// integer category.
 fn job(name: &str, shard_rows: u32, target: &str, train: &str) -> String {
     format!(
         "version: 1
@@ -47,7 +50,7 @@ publish: {{model: {name}}}
     )
 }
 
-/// The same with a target of four classes in words.
+/// Returns the same job with a string target of four classes.
 fn many(name: &str, shard_rows: u32) -> String {
     let tier = "CASE WHEN price < 1 THEN 'low' WHEN price < 2.5 THEN 'mid' WHEN price < 4 THEN 'high' ELSE 'top' END AS tier";
     let metrics = "evaluate: {metrics: [log_loss, f1_macro, auc_ovr], limits: {test.accuracy: {min: 0.4}}}\n";
@@ -135,7 +138,7 @@ fn a_model_of_trees_is_shown_and_predicts() {
     sheaf.write("job.yaml", &job("shown", 1536, "label", BINARY));
     let result = sheaf.run_job("job.yaml", "store", &["--workers", "2"]).json();
     let auc = result["metrics"]["test"]["auc"].as_f64().unwrap();
-    assert!(auc > 0.7, "the trees have learnt something: {result}");
+    assert!(auc > 0.7, "the AUC is too low: {result}");
     let series = |name: &str| result["training"][name].as_array().unwrap().len() as u64;
     let trees = result["training"]["iterations"].as_u64().unwrap();
     assert!(trees >= 1 && series("loss") > trees && series("validation_loss") == series("loss"), "{result}");
@@ -145,7 +148,7 @@ fn a_model_of_trees_is_shown_and_predicts() {
     assert!(importances.values().all(|i| i["gain"].as_f64().unwrap() > 0.0 && i["splits"].as_u64().unwrap() > 0), "{shown}");
     let card = sheaf.run(&["models", "show", "shown@1", "--store", "store"]).succeeded();
     assert!(card.stdout.contains("gain") && card.stdout.contains("amount"), "{}", card.stdout);
-    // New rows have a city that no training row has.
+    // The new rows include a city that does not occur in the training rows.
     write_table(&sheaf.folder().join("new/rows.parquet"), &new_rows(), &[300, 1, 0]);
     let score = |to: &str, more: &[&str]| {
         let mut predict =
@@ -168,7 +171,7 @@ fn anomalies_are_learnt_without_a_target_scored_and_exported() {
     sheaf.write("job.yaml", &text.replace("{model: odd}", "{model: odd, export: [onnx]}"));
     let result = sheaf.run_job("job.yaml", "store", &["--workers", "2"]).json();
     assert_eq!((&result["metrics"], &result["training"]["iterations"]), (&json!({}), &json!(20)), "{result}");
-    // What a target measures is what is learnt without it.
+    // A target, if given, is only used for evaluation.
     sheaf.write("measured.yaml", &job("measured", 1536, "label", ISOLATION));
     let measured = sheaf.run_job("measured.yaml", "store", &["--workers", "1"]).json();
     assert!((0.0..=1.0).contains(&measured["metrics"]["test"]["auc"].as_f64().unwrap()), "{measured}");
@@ -179,7 +182,7 @@ fn anomalies_are_learnt_without_a_target_scored_and_exported() {
     let above = |batch: &RecordBatch| batch.column_by_name("anomaly").unwrap().as_boolean().true_count();
     let anomalies: usize = batches.iter().map(above).sum();
     assert!(anomalies > 0 && anomalies < rows / 3, "{anomalies} of {rows}");
-    // The registry's file is the one that is exported.
+    // `models export` writes the same file as the one in the registry.
     let shown = sheaf.run(&["models", "show", "odd@1", "--store", "store", "-o", "json"]).succeeded().json();
     let published = sheaf.folder().join("store").join(shown["exports"]["onnx"]["file"].as_str().unwrap());
     let export = sheaf.run(&["models", "export", "odd@1", "--out", "odd.onnx", "--store", "store", "-o", "json"]).succeeded();
@@ -198,7 +201,7 @@ fn new_rows() -> RecordBatch {
     RecordBatch::try_new(batch.schema(), columns).unwrap()
 }
 
-/// The probability of each row.
+/// Returns the probability of each row.
 fn scores(folder: &Path) -> Vec<f64> {
     let mut out = Vec::new();
     for batch in batches(folder) {
@@ -224,11 +227,11 @@ fn what_cannot_be_is_refused_before_anything_runs() {
     let wrong = "{algorithm: gradient_boosting, objective: binary, trees: 0}";
     refused("no trees", &plain(wrong), &["train.trees", "whole number"]);
     let peer = "{algorithm: gradient_boosting, objective: binary, scale_pos_weight: 5}";
-    refused("a peer's name", &plain(peer), &["scale_pos_weight", "class_weight: {1: w}"]);
+    refused("another library's parameter name", &plain(peer), &["scale_pos_weight", "class_weight: {1: w}"]);
     let weighed = job("refused", 64, "label", ISOLATION).replace("key: id", "key: id, weight: amount");
-    refused("weights of what draws rows alike", &weighed, &["columns.weight", "takes no weight"]);
+    refused("weights for an isolation forest", &weighed, &["columns.weight", "takes no weight"]);
     let unmeasured = job("refused", 64, "label", ISOLATION).replace("target: label, ", "") + "evaluate: {metrics: [auc]}\n";
-    refused("nothing to measure by", &unmeasured, &["evaluate", "columns.target"]);
+    refused("metrics without a target", &unmeasured, &["evaluate", "columns.target"]);
     let hashed = plain("{algorithm: logistic_regression}").replace("{model: refused}", "{export: onnx}");
     let hashed = hashed + "features: [impute: age, one_hot: zone, {hash: {columns: city, size: 16}}]\n";
     let clusters = plain("{algorithm: kmeans, k: 3}").replace("{model: refused}", "{export: onnx}");
@@ -239,14 +242,14 @@ fn what_cannot_be_is_refused_before_anything_runs() {
     let f1 = many("refused", 64).replace("metrics: [log_loss,", "metrics: [f1,");
     refused("an average that is not named", &f1, &["f1", "f1_macro, f1_micro, f1_weighted"]);
     let positive = many("refused", 64).replace("key: id,", "key: id, positive: top,");
-    refused("a positive class of many", &positive, &["positive", "many classes"]);
+    refused("a positive class with multiclass", &positive, &["positive", "many classes"]);
     let unsplit = plain(BINARY).replace("split: {by: random, test: 0.2, validation: 0.1}\n", "");
-    refused("nothing to stop by", &unsplit, &["early_stopping", "validation"]);
+    refused("early stopping without validation rows", &unsplit, &["early_stopping", "validation"]);
 }
 
-// ---- faults
+// Fault injection.
 
-/// The data, and a job of two classes and one of many.
+/// Writes the data, a binary classification job and a multiclass job.
 fn faults(folder: &Path) {
     write_parts(&folder.join("data"), 11, ROWS);
     let text = job("faults", 64, "label", &BINARY.replace("trees: 12", "trees: 20"));
@@ -254,7 +257,7 @@ fn faults(folder: &Path) {
     std::fs::write(folder.join("many.yaml"), many("faults-many", 64)).unwrap();
 }
 
-/// The model of the undisturbed run on one worker.
+/// Returns the model hash of a run on one worker without faults.
 fn undisturbed(file: &str) -> String {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     faults(sheaf.folder());

@@ -1,5 +1,7 @@
-//! Searches and all that is found of their winners: the same on any cluster, through kills, and when they are made again from a record. Their
-//! numbers stand beside those of other libraries in `python/tests`.
+//! Hyperparameter search and the analysis of its best model. The results must be the same on any cluster, after kills,
+//! and when reproduced from a model's record.
+//!
+//! The tests that compare the values with other libraries are in `python/tests`.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
@@ -47,7 +49,7 @@ fn sheaf() -> Sheaf {
     sheaf
 }
 
-/// All of a result that no clock decides.
+/// Returns the parts of a result that do not depend on timing.
 fn essence(mut result: Value) -> Vec<Value> {
     result["tune"]["trials"].as_array_mut().unwrap().iter_mut().for_each(|trial| trial["seconds"] = Value::Null);
     let parts = ["tune", "metrics", "folds", "decision", "intervals", "slices", "fairness", "explanation"];
@@ -115,7 +117,7 @@ fn a_worker_dies_every_two_seconds_and_the_coordinator_twice() {
             storm(cluster);
             cluster.coordinator().exited()
         });
-        // A leader that had lost the trials before it would have made the same four again.
+        // A coordinator that had lost the earlier trials would have repeated the first four instead.
         let kept = std::fs::read_dir(cluster.folder().join(format!("store/jobs/{}/checkpoints", job.id))).unwrap();
         assert!(kept.filter(|file| file.as_ref().unwrap().file_name().to_string_lossy().starts_with("trials-")).count() >= least);
         cluster.start_coordinator_with(next);
@@ -192,7 +194,7 @@ fn the_example_runs_and_its_report_has_every_part() {
     sheaf.run(&["data", "generate", "card-fraud", "--rows", "30000", "--seed", "7", "--out", "data/transactions"]).succeeded();
     let [one, _, three, _] = Shape::all();
     let result = one.run_job(&sheaf, "tuned.yaml", "store", &["--set", "train.trees=18", "--report", "report.html"]).json();
-    // Explanations are no part of the model.
+    // Explanations do not affect the model.
     let other =
         three.run_job(&sheaf, "tuned.yaml", "other", &["--set", "train.trees=18", "--set", "evaluate.explain=false"]).json();
     assert_eq!((&other["model"]["sha256"], &other["metrics"]), (&result["model"]["sha256"], &result["metrics"]));

@@ -1,4 +1,5 @@
-//! Workers that may not read the data: whoever can does their part, and nobody's job or question fails of it.
+//! Worker exclusion: a worker that cannot read the data is excluded and others take over its work, so that no job or
+//! query fails because of it.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
@@ -25,7 +26,7 @@ train: {algorithm: logistic_regression, l2: 0.001}
 publish: {model: shared}
 ";
 
-/// A cluster whose first workers see the data and whose last ones do not.
+/// Starts a cluster with `good` workers that may read the data, followed by `blind` workers that may not.
 fn cluster(good: usize, blind: usize) -> Cluster {
     let mut cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), Setup::workers(good));
     cluster.announce(&["set aside", "shard failed", "query task", "outside the allowed folders"]);
@@ -35,7 +36,7 @@ fn cluster(good: usize, blind: usize) -> Cluster {
     }
     write_parts(&cluster.folder().join("data"), 11, 3000);
     cluster.write("job.yaml", JOB);
-    // Rows that are grouped before: computed by the query engine.
+    // This variant has an aggregation, so its rows are prepared by a distributed query.
     cluster.write(
         "grouped.yaml",
         &JOB.replace(
@@ -103,7 +104,7 @@ fn a_worker_without_the_mounted_folder_fails_nobody_and_is_named() {
     cluster.start_worker_with(2, Launch { disk: Some(empty), ..Launch::default() });
     cluster.wait_joined(2);
     let question = ["sql", "SELECT count(amount) > 0 AS any FROM rows", "--table", "rows=data", "-o", "csv"];
-    let status = cluster.until("a task at the worker without the folder", |cluster| {
+    let status = cluster.until("a task on the worker without the directory", |cluster| {
         assert_eq!(cluster.run(&question).succeeded().stdout, "any\ntrue\n");
         Some(cluster.run(&["cluster", "status"]).succeeded().stdout).filter(|status| status.contains("set aside for queries"))
     });

@@ -1,4 +1,5 @@
-//! Columns of vectors: the same model however they are stored, numbers of them in SQL, and what is said of those that are no feature.
+//! Vector columns: the model must not depend on their Parquet representation, SQL can access their elements, and
+//! vectors of unequal length are rejected as features.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fmt::Write as _;
@@ -14,7 +15,7 @@ use sheaf_tests::{Sheaf, write_table};
 const ROWS: usize = 300;
 const SIZE: usize = 4;
 
-/// Numbers of the vectors, one after the other; some are 0.
+/// Returns the elements of all vectors, concatenated. Some are zero.
 fn numbers() -> Vec<f64> {
     (0..ROWS * SIZE).map(|i| if i % 3 == 0 { 0.0 } else { ((i * 7919) % 1000) as f64 / 8.0 - 60.0 }).collect()
 }
@@ -28,7 +29,7 @@ fn list<T: arrow::array::Array + 'static>(item: DataType, lengths: Vec<usize>, v
     ListArray::new(item, OffsetBuffer::from_lengths(lengths), Arc::new(values), None)
 }
 
-/// As Spark's ML saves them: every other one by the places of its numbers.
+/// Returns the vectors in Spark ML's storage format, alternating between sparse and dense.
 fn spark() -> StructArray {
     let (numbers, mut kinds, mut indices, mut values) = (numbers(), Vec::new(), Vec::new(), Vec::new());
     let (mut places, mut lengths) = (Vec::new(), Vec::new());
@@ -101,7 +102,7 @@ fn vectors_are_features_however_they_are_stored() {
         assert!(result["metrics"]["test"]["auc"].as_f64().unwrap() > 0.95, "{result:#}");
         models.push(result["model"]["sha256"].clone());
     }
-    // Records of JSON are written anew, in another order.
+    // JSON rows are materialized in a different order, so that model is not compared.
     assert!(models[..3].iter().all(|model| *model == models[0]), "{models:?}");
 
     let third = "SELECT id, v[3] AS third, array_length(v) AS size FROM t WHERE v[3] > 60 ORDER BY id LIMIT 1";

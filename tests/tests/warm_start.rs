@@ -1,6 +1,8 @@
-//! Training that goes on from a published model: the same model as if it had never stopped, for any number of workers;
-//! features, columns and classes stay the model's; what cannot go on is refused before anything runs. Medians in the
-//! leaves and trees that are dropped for a while come through kills as they do without.
+//! Warm start: continuing the training of a published model.
+//!
+//! The result must equal uninterrupted training, for any number of workers. The features, columns and classes come from
+//! the earlier model, and incompatible jobs are rejected before they run. The last test injects faults into a warm
+//! start with median leaf values and DART.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
@@ -8,7 +10,7 @@ use std::path::Path;
 use sheaf_tests::cluster::{Cluster, Setup};
 use sheaf_tests::{Outcome, Sheaf, write_parts};
 
-/// A job with text, a code, missing values and a fitted feature, and the rest of the file.
+/// Returns a job over rows with strings, categories and missing values. `rest` holds the feature steps and the learner.
 fn job(name: &str, rows: &str, columns: &str, rest: &str) -> String {
     format!(
         "version: 1
@@ -56,7 +58,7 @@ fn training_goes_on_as_if_it_had_never_stopped() {
     let half = fit("half", &format!("{FEATURES}\n{}", train(25, "")), "1");
     let more = train(25, ", warm_start: half@1");
     for workers in ["1", "3"] {
-        // The model's own columns and features need not be said again.
+        // The job need not repeat the earlier model's columns and features.
         sheaf.write("short.yaml", &job("both", "data/", "target: label", &more));
         let both = sheaf.run_job("short.yaml", "store", &["--workers", workers]);
         assert_eq!(both.sha256(), whole.sha256(), "{workers} workers");
@@ -84,7 +86,7 @@ fn a_model_goes_on_with_other_rows_and_scores_them() {
     let hashes: Vec<String> = ["1", "3"].map(|n| run(&sheaf, &newer, &["--workers", n]).succeeded().sha256()).to_vec();
     assert_eq!(hashes[0], hashes[1]);
     assert!(sheaf.folder().join("scored/_sheaf.json").exists());
-    // An alias leads to the model that it meant when the job was accepted, and says which one that was.
+    // The reference is resolved when the job is accepted, and the record stores the resolved version.
     let shown = sheaf.run(&["models", "show", "new@1", "--store", "store", "-o", "json"]).succeeded().json();
     assert_eq!(
         (shown["warm_start"]["reference"].as_str(), shown["warm_start"]["version"].as_u64()),
@@ -105,7 +107,7 @@ fn what_cannot_go_on_is_refused_before_anything_runs() {
         let outcome = run(&sheaf, &job("no", "data/", columns, rest), &["--workers", "1"]);
         assert_eq!(outcome.code, 2, "{outcome:?}");
         for part in said {
-            assert!(outcome.stderr.contains(part), "`{part}` is not said:\n{}", outcome.stderr);
+            assert!(outcome.stderr.contains(part), "`{part}` is missing from:\n{}", outcome.stderr);
         }
     };
     let go_on = |more: &str| train(3, &format!(", warm_start: old@1{more}"));
@@ -125,7 +127,7 @@ fn what_cannot_go_on_is_refused_before_anything_runs() {
     assert!(outcome.code == 2 && outcome.stderr.contains("age"), "{outcome:?}");
 }
 
-// ---- faults
+// Fault injection.
 
 const OF_PRICE: &str = "target: price, categorical: zone, ignore: label";
 

@@ -1,4 +1,5 @@
-//! The wheel, as people get it: built, installed where nothing else is, and used outside the repository. The notebooks run there.
+//! The Python wheel: it is built, installed in a clean virtual environment, and used outside the repository to run the
+//! demo and the notebooks.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::path::{Path, PathBuf};
@@ -6,7 +7,7 @@ use std::process::{Command, Output};
 
 use sheaf_tests::python::{LOCK_FILE, notebook};
 
-/// Runs to a good end.
+/// Runs a command and checks that it succeeds.
 fn run(command: &mut Command) -> Output {
     let output = command.output().unwrap();
     let said = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -14,16 +15,17 @@ fn run(command: &mut Command) -> Output {
     output
 }
 
-/// The wheel with the program as these tests are built, so that nothing is compiled twice.
+/// Builds the wheel with the same Cargo profile as these tests, so that nothing is compiled twice.
 fn wheel(root: &Path, into: &Path) -> PathBuf {
     let exe = std::env::current_exe().unwrap();
-    // `TARGET/PROFILE/deps/NAME`.
+    // The path is `TARGET/PROFILE/deps/NAME`.
     let profile = exe.ancestors().nth(2).unwrap();
     let name = if profile.ends_with("release") { "release" } else { "dev" };
     let mut build = Command::new(notebook());
     build.args(["-m", "maturin", "build", "--locked", "--profile", name, "--out"]).arg(into);
     build.current_dir(root.join("python"));
-    // What cargo tells a test of its package would make build scripts run again (`ring` looks at it), and all after them.
+    // Remove the `CARGO_` variables that Cargo sets for tests. They would rerun build scripts such as that of `ring`,
+    // and rebuild everything that depends on them.
     let told = std::env::vars_os().map(|(name, _)| name).filter(|name| name.to_string_lossy().starts_with("CARGO_"));
     for name in told.filter(|name| name != "CARGO_HOME" && name != "CARGO_INCREMENTAL") {
         build.env_remove(name);
@@ -46,7 +48,7 @@ fn the_wheel_runs_the_demo_and_the_notebooks() {
     assert!(file_name.starts_with(concat!("sheaf_ml-", env!("CARGO_PKG_VERSION"), "-")), "{file_name}");
     run(Command::new("python3").args(["-m", "venv"]).arg(&home));
     let python = home.join("bin/python");
-    // With what it depends on, and nothing else.
+    // Install only the wheel and its dependencies.
     run(Command::new(&python).args(["-m", "pip", "install", "--quiet", "--no-compile", "--constraint", LOCK_FILE]).arg(&wheel));
 
     let path = std::env::join_paths([home.join("bin"), "/usr/bin".into(), "/bin".into()]).unwrap();
@@ -61,7 +63,7 @@ fn the_wheel_runs_the_demo_and_the_notebooks() {
     let answer = run(user(&python).args(["-c", question]));
     assert_eq!(String::from_utf8_lossy(&answer.stdout).trim(), format!("[{{'answer': 42}}] {}", env!("CARGO_PKG_VERSION")));
 
-    // The notebooks want pandas and others, which stand in the tests' own environment.
+    // The notebooks need pandas and other packages, which come from the tests' own environment.
     let site = "import sysconfig; print(sysconfig.get_path('purelib'))";
     let others = String::from_utf8(run(Command::new(notebook()).args(["-c", site])).stdout).unwrap();
     let execute = "import sys, nbformat, nbclient; nbclient.NotebookClient(nbformat.read(sys.argv[1], 4), timeout=900).execute()";

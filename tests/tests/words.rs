@@ -1,5 +1,5 @@
-//! Texts and wide data through whole jobs: words, hashed words and hashed columns give the same model on any cluster, and one that
-//! learns.
+//! Text features and wide data in complete jobs. Word counts, TF-IDF, feature hashing and word vectors must give the
+//! same model on any cluster, and that model must be accurate.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fmt::Write as _;
@@ -17,7 +17,8 @@ train: {algorithm: logistic_regression}
 evaluate: {metrics: [auc, log_loss]}
 ";
 
-/// Reviews of which every other is good; most words say nothing, and some of the others are used wrongly.
+/// Writes reviews that alternate between good and bad. Most words are neutral, and some reviews use the words of the
+/// wrong class.
 fn reviews(sheaf: &Sheaf) {
     let (good, bad) = (["tasty", "crisp", "friendly", "again"], ["cold", "stale", "rude", "never"]);
     let neutral = ["The soup", "our table", "a waiter", "the bread", "dinner"];

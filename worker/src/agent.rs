@@ -1,5 +1,6 @@
-//! The agent: carries out the coordinator's commands during one stay in the cluster. When the stay ends,
-//! so does everything under way; what the cache holds remains for the next one.
+//! Command dispatch: executes the coordinator's commands during one session.
+//!
+//! When the session ends, all work in progress is canceled. The shard cache is retained for the next session.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,7 +28,7 @@ use crate::stage::{Bench, StageRunner};
 use crate::steps::Told;
 use crate::timing::nanos;
 
-/// A worker that has joined.
+/// Tracks the open stages of a session and spawns a task for each command.
 pub(crate) struct Agent {
     worker: u64,
     client: Client,
@@ -47,12 +48,13 @@ impl Drop for Agent {
     }
 }
 
-/// A stage that was opened; its document is fetched when it is first needed.
+/// An open stage. Its specification is fetched on first use.
 struct OpenStage {
+    /// The content hash of the stage specification.
     work: String,
     runner: OnceCell<Arc<StageRunner>>,
     closed: tokio_util::sync::CancellationToken,
-    /// The latest step that something was asked for.
+    /// The latest step for which a `Compute` command has arrived.
     newest: watch::Sender<u64>,
     held: Arc<HeldPartials>,
 }
@@ -64,12 +66,12 @@ impl OpenStage {
         tokio::select! {
             () = work => {}
             () = self.closed.cancelled() => {}
-            // Others were quicker and the stage went on: nobody wants this answer any more.
-            _ = newest.wait_for(|newest| *newest > step) => debug!(step, "step given up: the stage went on without it"),
+            // Other workers finished these shards first and the stage has advanced, so the result is no longer needed.
+            _ = newest.wait_for(|newest| *newest > step) => debug!(step, "step abandoned because the stage has advanced"),
         }
     }
 
-    /// Breaks off what is under way and forgets what was kept per shard.
+    /// Cancels the work in progress and drops the per-shard state.
     fn close(&self) {
         self.closed.cancel();
         if let Some(runner) = self.runner.get() {
@@ -78,21 +80,25 @@ impl OpenStage {
     }
 }
 
-/// One `Compute` command, decoded.
+/// A decoded `Compute` command.
 struct Request {
     stage: Stage,
     step: u64,
     token: Token,
     ranges: Vec<Range<u32>>,
+    /// The encoded step input, unless it must be fetched.
     message: Bytes,
+    /// Whether the step input must be fetched separately.
     fetch: bool,
     message_key: String,
+    /// In a reduce-scatter step, tells the algorithm how to split its partials.
     routing: Option<Bytes>,
+    /// The number of broadcast variables that the step uses.
     chapters: u32,
 }
 
 impl Agent {
-    /// An agent under the number that the coordinator gave it.
+    /// Creates the dispatcher for the worker number that the coordinator assigned.
     pub(crate) fn new(
         worker: u64,
         client: Client,
@@ -105,7 +111,7 @@ impl Agent {
         Self { worker, client, reports, bench, exchange, pages, stages: BTreeMap::new() }
     }
 
-    /// Carries out a command.
+    /// Starts executing a command. Returns an error if the command violates the protocol.
     pub(crate) fn obey(&mut self, command: Command) -> anyhow::Result<()> {
         match command {
             Command::OpenStage(open) => {
@@ -163,7 +169,7 @@ impl Agent {
                 let work = async move { opened.run_step(address.step, hand.reduce(&address, &order, &opened)).await };
                 self.bench.network.spawn(work.instrument(span));
             }
-            Command::Welcome(_) | Command::Leave(_) => anyhow::bail!("a welcome or leave arrived twice"),
+            Command::Welcome(_) | Command::Leave(_) => anyhow::bail!("received an unexpected Welcome or Leave command"),
         }
         Ok(())
     }
@@ -195,12 +201,12 @@ impl Agent {
     }
 }
 
-/// What the log lines of a stage carry; an error's span, so that no filter takes it away.
+/// Returns the tracing span of a stage. It has the error level, so that no log filter removes its fields.
 fn stage_span(worker: u64, stage: &Stage) -> Span {
     error_span!("stage", job = %stage.job, stage = stage.number, worker)
 }
 
-/// What a task of the agent works with.
+/// The handles that a spawned command task needs.
 struct Hand {
     worker: u64,
     client: Client,
@@ -222,12 +228,13 @@ impl Hand {
 
     async fn send_reduced(&mut self, address: &Address, order: &v1::Reduce, opened: &OpenStage) -> Result<(), Fault> {
         let steps =
-            self.runner(opened).await?.find_steps().ok_or_else(|| Fault::internal("a stage of tasks has no partitions"))?;
+            self.runner(opened).await?.find_steps().ok_or_else(|| Fault::internal("a stage of one-off tasks has no partitions"))?;
         let result = self.exchange.reduce(order, steps, &opened.held, &self.bench).await?;
         let pushed = push_result(&mut self.client, address, order.partition, result, &self.bench).await;
         pushed.map_err(|status| lost("send the result", &status))
     }
 
+    /// Executes a `Compute` command and reports a failure to the coordinator.
     async fn compute(mut self, request: Request, opened: &OpenStage) {
         let (stage, token, ranges) = (request.stage.clone(), request.token, request.ranges.clone());
         let first = ranges.first().map_or(0, |r| r.start);
@@ -236,8 +243,8 @@ impl Hand {
             Err(fault) => Err(ShardFault { shard: first, fault: fault.context("open the stage") }),
         };
         let Err(failed) = result else { return };
-        // Nothing of this order was sent, so all its shards are given back: the others without blame, and
-        // first, so that one that failed for good does not close the stage before.
+        // Nothing was sent for this command, so return the other shards without counting them as failed. Do that before
+        // reporting the failure, which may close the stage.
         let rest = without(ranges, failed.shard);
         if failed.fault.retry && !rest.is_empty() {
             let ranges = rest.into_iter().map(|r| v1::ShardRange { start: r.start, end: r.end }).collect();
@@ -247,7 +254,7 @@ impl Hand {
         self.fail(&stage, token, failed).await;
     }
 
-    /// Opens the stage and reads what the worker would take over.
+    /// Opens the stage and preloads the shards that this worker is about to take over.
     async fn prepare(&self, opened: &OpenStage, ranges: Vec<Range<u32>>) -> Result<(), ShardFault> {
         let first = ranges.first().map_or(0, |r| r.start);
         let runner = self.runner(opened).await;
@@ -256,10 +263,10 @@ impl Hand {
             return Ok(());
         }
         let preparing = AbortOnDropHandle::new(self.bench.reading.spawn(async move { runner.prepare(&ranges).await }));
-        preparing.await.map_err(|e| ShardFault { shard: first, fault: retryable(format!("preparing broke off: {e}")) })?
+        preparing.await.map_err(|e| ShardFault { shard: first, fault: retryable(format!("the preload task was aborted: {e}")) })?
     }
 
-    /// The chapters that the stage lacks for this step, and the step's message.
+    /// Fetches the missing broadcast variables and, unless the command included it, the step input.
     async fn told(&mut self, request: &mut Request, runner: &StageRunner) -> Result<Told, Fault> {
         let lacking = runner.lacking(request.chapters).await;
         let (first, mut fetched) = (lacking.start, Vec::new());
@@ -269,13 +276,14 @@ impl Hand {
                 break;
             }
             let fetch = v1::FetchChaptersRequest { stage: Some((&request.stage).into()), from, to, accepts_keys: true };
-            let answer = self.client.fetch_chapters(fetch).await.map_err(|s| lost("fetch chapters", &s))?.into_inner();
+            let answer = self.client.fetch_chapters(fetch).await.map_err(|s| lost("fetch broadcast variables", &s))?.into_inner();
             if answer.chapters.is_empty() {
-                return Err(retryable(format!("fetch chapters: the coordinator sent none from {from} to {to}")));
+                return Err(retryable(format!("fetch broadcast variables: the coordinator sent none in the range {from} to {to}")));
             }
             for (index, chapter) in answer.chapters.into_iter().enumerate() {
+                // A large variable is sent as a key and fetched through the relays.
                 fetched.push(match answer.keys.get(index).filter(|key| !key.is_empty()) {
-                    Some(key) => self.fetch_broadcast(key).await.map_err(|s| lost("fetch a chapter", &s))?,
+                    Some(key) => self.fetch_broadcast(key).await.map_err(|s| lost("fetch a broadcast variable", &s))?,
                     None => chapter,
                 });
             }
@@ -286,7 +294,7 @@ impl Hand {
                 "" => fetch::message(&self.client, &request.stage, request.step, self.bench.piece_bytes()).await,
                 key => self.fetch_broadcast(key).await,
             };
-            message = fetched.map_err(|s| lost("fetch the step's message", &s))?;
+            message = fetched.map_err(|s| lost("fetch the step input", &s))?;
         }
         Ok(Told { message, chapters: request.chapters, first, fetched, routing: request.routing.take() })
     }
@@ -295,37 +303,39 @@ impl Hand {
         self.exchange.fetch_broadcast(key, self.bench.piece_bytes()).await
     }
 
+    /// Computes the partials for a request and sends them to the coordinator.
     async fn answer(&mut self, mut request: Request, runner: Arc<StageRunner>, held: &HeldPartials) -> Result<(), ShardFault> {
         let first = request.ranges.first().map_or(0, |r| r.start);
         let began = Instant::now();
         let told = self.told(&mut request, &runner).await.map_err(|fault| ShardFault { shard: first, fault })?;
         let fetch_ns = if request.fetch || !told.fetched.is_empty() { nanos(began) } else { 0 };
         let ranges = request.ranges;
-        // Not here: other workers wait for this runtime to serve them.
+        // Compute on another runtime, because the network runtime must stay free to serve other workers.
         let computing = self.bench.reading.spawn(async move { runner.compute(&ranges, told).await });
         let computed = AbortOnDropHandle::new(computing).await;
         let mut answer =
-            computed.map_err(|e| ShardFault { shard: first, fault: retryable(format!("computing broke off: {e}")) })??;
+            computed.map_err(|e| ShardFault { shard: first, fault: retryable(format!("the compute task was aborted: {e}")) })??;
         answer.fetch_ns = fetch_ns;
         answer.split.drain(..).for_each(|partial| held.insert(request.step, partial, &self.bench.cache));
         self.bench.metrics.answered(&answer);
-        debug!(step = request.step, blocks = answer.blocks.len(), "step answered");
+        debug!(step = request.step, blocks = answer.blocks.len(), "step computed");
         let address = Address { worker: self.worker, stage: request.stage, step: request.step, token: request.token };
         let pushed = push(&mut self.client, &address, answer, &self.bench).await;
         pushed.map_err(|s| ShardFault { shard: first, fault: lost("send partials", &s) })
     }
 
+    /// Returns the stage's runner, fetching and compiling the stage specification on first use.
     async fn runner(&self, opened: &OpenStage) -> Result<Arc<StageRunner>, Fault> {
         let open = || async {
-            let document = self.fetch_broadcast(&opened.work).await.map_err(|s| lost("fetch the work document", &s))?;
+            let document = self.fetch_broadcast(&opened.work).await.map_err(|s| lost("fetch the stage specification", &s))?;
             let (bench, pages, exchange) = (self.bench.clone(), Arc::clone(&self.pages), Arc::clone(&self.exchange));
             let opening = self.bench.reading.spawn(async move {
                 let work: Work =
-                    serde_json::from_slice(&document).map_err(|e| Fault::internal(format!("read the work document: {e}")))?;
+                    serde_json::from_slice(&document).map_err(|e| Fault::internal(format!("parse the stage specification: {e}")))?;
                 let (work, pages) = pages.resolve(work, &exchange).await?;
                 StageRunner::open(work, pages, bench).await
             });
-            let runner = AbortOnDropHandle::new(opening).await.map_err(|e| retryable(format!("opening broke off: {e}")))??;
+            let runner = AbortOnDropHandle::new(opening).await.map_err(|e| retryable(format!("the task that opens the stage was aborted: {e}")))??;
             debug!("stage opened");
             Ok(Arc::new(runner))
         };
@@ -354,12 +364,12 @@ impl Hand {
     }
 
     async fn tell(&self, what: Report) {
-        // When the stream is gone the stay is over; there is nobody to tell.
+        // The send only fails if the session has ended, and then the report is not needed.
         let _ = self.reports.send(report(what)).await;
     }
 }
 
-/// Ranges with one shard taken out.
+/// Returns `ranges` without `shard`.
 fn without(ranges: Vec<Range<u32>>, shard: u32) -> Vec<Range<u32>> {
     let parts = |r: Range<u32>| match r.contains(&shard) {
         true => [r.start..shard, shard + 1..r.end],

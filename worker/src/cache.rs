@@ -1,7 +1,10 @@
-//! Parts of encoded shards by name, under the worker's memory budget. What does not fit is written to the
-//! spill folder and read back when it is used: the first shards stay in memory and the rest on disk, since
-//! passes run round and round and a cache of the latest would never hold what comes next. A cache only:
-//! everything in it can be made again.
+//! Shard cache: encoded shards in memory, under the worker's memory budget, with spilling to disk.
+//!
+//! The unit of caching is a *part* of a shard, such as one column or the target, so stages that use the same columns
+//! share them. Parts that do not fit are written to the spill directory and read back on each use.
+//!
+//! The shards that are inserted first stay in memory. Training scans all shards repeatedly, so LRU eviction would
+//! always evict the shard that is needed next. Everything in the cache can be recomputed from the source data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,10 +20,10 @@ use crate::parts::Values;
 use crate::spill::{self, Spilled};
 use crate::state_file::StateFolder;
 
-/// Names a part of a view of a dataset.
+/// Identifies one part of an encoded view of a dataset.
 pub type PartKey = Arc<str>;
 
-/// The cache; cheap to clone.
+/// The cache of encoded shards. Clones share the state.
 #[derive(Clone)]
 pub struct ShardCache {
     inner: Arc<Inner>,
@@ -34,12 +37,15 @@ struct Inner {
     parts: Mutex<BTreeMap<PartKey, Part>>,
 }
 
-/// A part of all shards that have it, how many open stages use it, and which shards their steps need now.
+/// The cached values of one part for all shards.
 #[derive(Default)]
 struct Part {
+    /// The number of open stages that use the part.
     users: usize,
+    /// The shard ranges that running steps are reading.
     needed: Vec<Arc<[Range<u32>]>>,
     shards: BTreeMap<u32, Entry>,
+    /// Held by the stage that is currently encoding the part.
     making: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -53,7 +59,7 @@ impl Part {
     }
 }
 
-/// Keeps parts from being forgotten for want of memory, as long as it lives.
+/// Protects parts from eviction under memory pressure until it is dropped.
 pub struct InUse {
     cache: ShardCache,
     keys: Vec<PartKey>,
@@ -71,8 +77,8 @@ impl Drop for InUse {
 }
 
 impl InUse {
-    /// Says that a step is about to read shards of the parts. Whoever says so before it looks what is missing finds
-    /// all of them until it is done with them.
+    /// Pins these shards of the parts for a step. Call this before checking which shards are missing, so that none is
+    /// evicted between the check and its use.
     pub fn needs(&self, ranges: &[Range<u32>]) -> Needed {
         let ranges: Arc<[Range<u32>]> = ranges.into();
         let mut parts = self.cache.parts();
@@ -83,7 +89,7 @@ impl InUse {
         Needed { cache: self.cache.clone(), keys: self.keys.clone(), ranges }
     }
 
-    /// Forgets the parts of one shard, but those that a step needs.
+    /// Evicts the parts of one shard, except those that a step has pinned.
     pub fn forget(&self, index: u32) {
         let mut parts = self.cache.parts();
         let idle = |key: &PartKey| {
@@ -92,12 +98,12 @@ impl InUse {
         };
         let forgotten: Vec<Option<Entry>> = self.keys.iter().map(idle).collect();
         drop(parts);
-        // A file may be removed: that goes without the lock.
+        // Dropping an entry may delete a file, so do it without holding the lock.
         drop(forgotten);
     }
 }
 
-/// Keeps shards from being forgotten by other stages, or by an earlier order of the same one, as long as it lives.
+/// Keeps other stages, and earlier commands of the same stage, from evicting these shards until it is dropped.
 pub struct Needed {
     cache: ShardCache,
     keys: Vec<PartKey>,
@@ -105,7 +111,7 @@ pub struct Needed {
 }
 
 impl Needed {
-    /// The shards.
+    /// Returns the pinned shard ranges.
     pub fn ranges(&self) -> &[Range<u32>] {
         &self.ranges
     }
@@ -127,32 +133,32 @@ enum Entry {
     Spilled(Spilled),
 }
 
-/// A shard whose parts are all there; those on disk were read for it.
+/// All requested parts of one shard, including those that were read back from disk.
 pub struct Found {
     /// Values in the order of the keys.
     pub values: Vec<Values>,
-    /// Memory of those that were on disk.
+    /// The memory reservation for the parts that were read from disk.
     pub grant: Option<Grant>,
 }
 
 impl ShardCache {
-    /// An empty cache that spills below `spill` (an existing folder of this process alone).
+    /// Creates an empty cache. `spill` must be an existing directory that only this process uses.
     pub fn new(budget: MemoryBudget, spill: &Path) -> Self {
         let (states, spill) = (Arc::new(StateFolder::new(spill)), spill.to_owned());
         Self { inner: Arc::new(Inner { budget, spill, next_file: AtomicU64::new(0), states, parts: Mutex::default() }) }
     }
 
-    /// Returns the folder for spilled per-shard state.
+    /// Returns the directory for spilled per-shard state.
     pub(crate) fn state_folder(&self) -> &Arc<StateFolder> {
         &self.inner.states
     }
 
-    /// The budget that the cache keeps to.
+    /// Returns the memory budget.
     pub fn budget(&self) -> &MemoryBudget {
         &self.inner.budget
     }
 
-    /// Says that a stage uses the parts. What no stage uses is forgotten first when memory runs short.
+    /// Marks parts as used by a stage. Only unused parts are evicted under memory pressure.
     pub fn in_use(&self, keys: &[PartKey]) -> InUse {
         let mut parts = self.parts();
         for key in keys {
@@ -161,7 +167,7 @@ impl ShardCache {
         InUse { cache: self.clone(), keys: keys.to_vec() }
     }
 
-    /// The shards of `wanted` that lack parts, in their order, each with the positions of these parts among `keys`.
+    /// Returns each shard in `wanted` that is not fully cached, with the positions in `keys` of its missing parts.
     pub fn missing(&self, keys: &[PartKey], wanted: impl Iterator<Item = u32>) -> Vec<(u32, Vec<usize>)> {
         let parts = self.parts();
         let have: Vec<Option<&Part>> = keys.iter().map(|key| parts.get(key)).collect();
@@ -170,8 +176,10 @@ impl ShardCache {
         wanted.map(|shard| (shard, of(shard))).filter(|(_, missing)| !missing.is_empty()).collect()
     }
 
-    /// Waits until no other stage makes one of the parts that `wanted` lack, and keeps others waiting as long as the answer lives: stages
-    /// side by side encode once what they share. Turns are taken in the order of the keys, so that no two wait for each other.
+    /// Acquires the encoding lock of every part that is missing for the `wanted` shards, so that concurrent stages
+    /// encode a shared part only once.
+    ///
+    /// The locks are acquired in key order to prevent deadlock.
     pub async fn turns_to_make(&self, keys: &[PartKey], wanted: &[Range<u32>]) -> Vec<tokio::sync::OwnedMutexGuard<()>> {
         let missing = self.missing(keys, wanted.iter().cloned().flatten());
         let lacking: BTreeSet<&PartKey> = missing.into_iter().flat_map(|(_, parts)| parts).map(|at| &keys[at]).collect();
@@ -183,12 +191,13 @@ impl ShardCache {
         turns
     }
 
-    /// Memory for something else, for which what no stage uses is forgotten; nothing if it does not fit even so.
+    /// Reserves cached memory for other data, evicting unused parts if necessary. Returns `None` if it still does not
+    /// fit.
     pub fn make_room(&self, bytes: u64) -> Option<Grant> {
         self.grants(&[bytes]).and_then(|mut grants| grants.pop())
     }
 
-    /// Keeps parts of a shard, in memory if the budget allows, else on disk.
+    /// Stores parts of a shard in memory if the budget allows, and on disk otherwise.
     pub fn insert(&self, index: u32, made: Vec<(PartKey, Values)>) -> Result<(), Fault> {
         let bytes: Vec<u64> = made.iter().map(|(_, values)| values.bytes()).collect();
         let (keys, values): (Vec<PartKey>, Vec<Values>) = made.into_iter().unzip();
@@ -204,12 +213,12 @@ impl ShardCache {
         let old: Vec<Option<Entry>> =
             keys.into_iter().zip(entries).map(|(key, entry)| parts.entry(key).or_default().shards.insert(index, entry)).collect();
         drop(parts);
-        // What was replaced goes without the lock: a file may be removed.
+        // Dropping a replaced entry may delete a file, so do it without holding the lock.
         drop(old);
         Ok(())
     }
 
-    /// The parts of a shard, if all are there.
+    /// Returns the parts of a shard, or `None` if any of them is missing.
     pub fn get(&self, keys: &[PartKey], index: u32) -> Result<Option<Found>, Fault> {
         let mut out: Vec<Result<Values, Spilled>> = Vec::with_capacity(keys.len());
         {
@@ -228,8 +237,8 @@ impl ShardCache {
         Ok(Some(Found { values, grant }))
     }
 
-    /// Memory for what stands for these parts of a shard: if it does not fit, the parts go to disk first. Nothing if
-    /// it does not fit even so.
+    /// Reserves memory for data that replaces these parts of a shard, spilling the parts first if necessary. Returns
+    /// `None` if it still does not fit.
     pub fn displace(&self, keys: &[PartKey], index: u32, bytes: u64) -> Result<Option<Grant>, Fault> {
         if let Some(grant) = self.make_room(bytes) {
             return Ok(Some(grant));
@@ -252,22 +261,22 @@ impl ShardCache {
         Ok(self.make_room(bytes))
     }
 
-    /// Puts parts on disk in the place of those in memory.
+    /// Replaces in-memory entries with their spilled copies.
     fn replace(&self, keys: &[PartKey], index: u32, spilled: Vec<Spilled>) {
         let mut parts = self.parts();
         let mut old = Vec::new();
         for (key, spilled) in keys.iter().zip(spilled) {
-            // What was forgotten meanwhile stays forgotten.
+            // Do not restore an entry that was evicted in the meantime.
             if let Some(entry) = parts.get_mut(key).and_then(|part| part.shards.get_mut(&index)) {
                 old.push(std::mem::replace(entry, Entry::Spilled(spilled)));
             }
         }
         drop(parts);
-        // What was replaced goes without the lock: a file may be removed.
+        // Dropping a replaced entry may delete a file, so do it without holding the lock.
         drop(old);
     }
 
-    /// Grants memory for all or none, forgetting parts that no stage uses until it fits.
+    /// Reserves all of these sizes or none, evicting unused parts until they fit.
     fn grants(&self, bytes: &[u64]) -> Option<Vec<Grant>> {
         loop {
             let grants: Option<Vec<Grant>> = bytes.iter().map(|bytes| self.inner.budget.keep(*bytes)).collect();
@@ -276,7 +285,8 @@ impl ShardCache {
             }
             let mut parts = self.parts();
             let idle = parts.iter().find(|(_, part)| part.users == 0).map(|(key, _)| Arc::clone(key))?;
-            // Texts of several columns share pages: none of these is free before all have gone.
+            // The strings of different columns share memory pages, so evict all unused string columns together to free
+            // any page.
             let forgotten: Vec<(PartKey, Part)> =
                 parts.extract_if(.., |key, part| *key == idle || (part.users == 0 && part.holds_texts())).collect();
             drop(parts);
@@ -285,14 +295,15 @@ impl ShardCache {
         }
     }
 
-    /// Gives back what the allocator holds of work that has ended, if memory is scarce: the next work has buffers of other sizes.
+    /// Returns the allocator's free memory to the operating system if the cache is more than half full. The next
+    /// operation is unlikely to reuse it, because its buffers have other sizes.
     pub fn settle(&self) {
         if self.inner.budget.kept() > self.inner.budget.limit() / 2 {
             give_back();
         }
     }
 
-    /// Bytes in memory and on disk.
+    /// Returns the number of bytes reserved in memory and the number spilled to disk.
     pub fn sizes(&self) -> (u64, u64) {
         let spilled = |entry: &Entry| if let Entry::Spilled(spilled) = entry { spilled.bytes() } else { 0 };
         let on_disk: u64 = self.parts().values().flat_map(|part| part.shards.values()).map(spilled).sum();
@@ -300,22 +311,24 @@ impl ShardCache {
     }
 
     fn spill(&self, index: u32, values: &[Values]) -> Result<Vec<Spilled>, Fault> {
-        // A name is never used twice: a file that is read may be forgotten, but not overwritten.
+        // File names are never reused, so a file that is being read cannot be overwritten.
         let number = self.inner.next_file.fetch_add(1, Ordering::Relaxed);
         spill::write(&self.inner.spill.join(format!("{number}.parts")), index, values)
     }
 
     fn parts(&self) -> MutexGuard<'_, BTreeMap<PartKey, Part>> {
-        // The map is valid between any two of its calls: a panic elsewhere does not spoil it.
+        // The map is consistent after every operation, so a poisoned lock is safe to use.
         self.inner.parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Gives free pages back to the system. Forgotten parts leave holes between those that stay, too small for larger ones.
+/// Returns free heap pages to the operating system. Evicted parts leave holes in the heap that are too small for larger
+/// allocations.
 fn give_back() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
-        // SAFETY: GNU's C library has it so; it touches free memory only, under the allocator's own locks.
+        // SAFETY: this signature matches glibc's. The function only touches free memory, under the allocator's own
+        // locks.
         unsafe extern "C" {
             safe fn malloc_trim(pad: usize) -> std::ffi::c_int;
         }
@@ -345,7 +358,7 @@ mod tests {
     #[test]
     fn the_first_shards_stay_in_memory_and_the_rest_is_spilled() {
         let folder = tempfile::tempdir().unwrap();
-        // A quarter is left to work.
+        // A quarter of the budget is set aside for working memory.
         let cache = ShardCache::new(MemoryBudget::new(BYTES * 4 * 4 / 3 + 4), folder.path());
         let both = keys(&["a", "b"]);
         let used = cache.in_use(&both);
@@ -357,7 +370,7 @@ mod tests {
             let found = cache.get(&both, index).unwrap().unwrap();
             assert_eq!(found.values, [column(index), column(index)]);
             let reading = if index < 2 { 0 } else { BYTES * 2 };
-            assert_eq!(cache.sizes().0, BYTES * 4 + reading, "what is read back counts as long as it is used");
+            assert_eq!(cache.sizes().0, BYTES * 4 + reading, "parts that are read back count against the budget while in use");
         }
         assert_eq!(cache.missing(&both, 3..7), vec![(5, vec![0, 1]), (6, vec![0, 1])]);
         // Another view shares one of the parts and lacks the other.
@@ -365,7 +378,7 @@ mod tests {
         assert_eq!(cache.missing(&other, 0..1), vec![(0, vec![1])]);
         let _used = cache.in_use(&other);
         drop(used);
-        // Once no stage uses it, its place in memory goes to another; what is shared stays.
+        // Part `a` is now unused and is evicted to make room. The shared part `b` stays.
         insert(&cache, &keys(&["c"]), 0);
         assert_eq!(cache.missing(&both, 0..1), vec![(0, vec![0])]);
         assert!(cache.missing(&other, 0..1).is_empty());
@@ -385,7 +398,7 @@ mod tests {
         let grant = cache.displace(&both, 0, BYTES).unwrap().unwrap();
         assert_eq!((grant.bytes(), cache.sizes()), (BYTES, (BYTES, BYTES * 4)));
         assert_eq!(cache.get(&both, 0).unwrap().unwrap().values, [column(0), column(0)]);
-        // What is on disk already makes no room; what fits needs none.
+        // Parts that are already spilled cannot free more memory, but a request that fits still succeeds.
         assert!(cache.displace(&both, 1, BYTES * 2).unwrap().is_none());
         assert!(cache.displace(&both, 1, BYTES).unwrap().is_some());
     }
@@ -403,7 +416,7 @@ mod tests {
         assert_eq!(cache.sizes(), (BYTES, 0));
     }
 
-    /// Stages of several jobs share columns; each forgets shards after its own steps.
+    /// Stages of different jobs share columns, and each evicts shards after its own steps.
     #[test]
     fn what_a_step_needs_is_not_forgotten_by_others() {
         let folder = tempfile::tempdir().unwrap();
@@ -415,9 +428,9 @@ mod tests {
         let (first, again) = (used.needs(&[0..1, 2..3]), used.needs(&[2..3, 3..4]));
         assert_eq!(first.ranges(), [0..1, 2..3]);
         (0..3).for_each(|index| using.forget(index));
-        assert!(cache.missing(&other, [0, 2, 3].into_iter()).is_empty(), "a step needs them");
+        assert!(cache.missing(&other, [0, 2, 3].into_iter()).is_empty(), "these shards are pinned");
         assert_eq!(cache.missing(&one, 0..4), vec![(0, vec![0]), (1, vec![0, 1]), (2, vec![0])]);
-        // A later order for a shard keeps it beyond the end of the first.
+        // A second pin keeps the shard after the first one is dropped.
         drop(first);
         (0..3).for_each(|index| used.forget(index));
         assert_eq!(cache.missing(&other, 0..4), vec![(0, vec![0, 1]), (1, vec![0, 1])]);

@@ -4,33 +4,33 @@ use sheaf_records::exit::Exit;
 use sheaf_records::fault::Fault;
 use sheaf_runtime::connect::ConnectError;
 
-/// Why a worker cannot go on.
+/// A fatal error of a worker.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
-    /// The coordinator cannot be asked, or is not who it should be.
+    /// Connecting failed with an error that a retry cannot fix, such as an untrusted certificate.
     #[error(transparent)]
     Connect(ConnectError),
-    /// The coordinator does not take this build or machine.
+    /// The coordinator rejected this build or machine.
     #[error("{0}")]
     Refused(String),
     /// The coordinator does not accept the credentials.
     #[error("{0}")]
     Denied(String),
-    /// The coordinator was away for too long.
+    /// The reconnect timeout expired.
     #[error("gave up after {after_s} s without a coordinator: {last}")]
     GaveUp {
-        /// How long.
+        /// The timeout in seconds.
         after_s: u64,
-        /// What went wrong last.
+        /// The last connection error.
         last: String,
     },
-    /// The process that this one was to end with has ended.
-    #[error("process {0}, with which this worker was to end, is gone")]
+    /// The parent process has exited.
+    #[error("the worker's parent process {0} has exited")]
     Orphan(u32),
 }
 
 impl WorkerError {
-    /// What a program exits with.
+    /// Returns the process exit code for this error.
     pub fn exit(&self) -> Exit {
         match self {
             Self::Connect(error) => error.exit(),
@@ -41,12 +41,12 @@ impl WorkerError {
     }
 }
 
-/// A shard that failed, and why.
+/// An error and the shard on which it occurred.
 #[derive(Debug)]
 pub struct ShardFault {
     /// The shard (or task), or the first of those that failed together.
     pub shard: u32,
-    /// Why.
+    /// The error.
     pub fault: Fault,
 }
 

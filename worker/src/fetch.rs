@@ -1,4 +1,4 @@
-//! What a worker asks the coordinator for may be larger than a message: it comes in pieces.
+//! Chunked downloads from the coordinator, for values that may exceed the gRPC message size limit.
 
 use bytes::{Bytes, BytesMut};
 use sheaf_cluster::id::Stage;
@@ -8,12 +8,12 @@ use tonic::Status;
 
 use crate::control_client::Client;
 
-/// A document by its hash, in pieces of `most` bytes.
+/// Fetches a document by its hash, in pieces of `piece_bytes` bytes, and verifies it.
 pub(crate) async fn document(client: &Client, hash: &str, most: usize) -> Result<Bytes, Status> {
     verify(whole(most, |piece| document_piece(client, hash, piece)).await?, hash)
 }
 
-/// Returns a piece of a document and the size of the whole.
+/// Returns a piece of a document and the document's total size.
 pub(crate) async fn document_piece(client: &Client, hash: &str, piece: v1::Piece) -> Result<(Bytes, u64), Status> {
     let request = v1::FetchDocumentRequest { hash: hash.to_owned(), piece: Some(piece) };
     let answer = client.clone().fetch_document(request).await?.into_inner();
@@ -24,11 +24,11 @@ pub(crate) async fn document_piece(client: &Client, hash: &str, piece: v1::Piece
 pub(crate) fn verify(document: Bytes, hash: &str) -> Result<Bytes, Status> {
     match matches_key(&document, hash) {
         true => Ok(document),
-        false => Err(Status::data_loss(format!("document {hash} is damaged: its content has another hash"))),
+        false => Err(Status::data_loss(format!("document {hash} is damaged: its content does not match its hash"))),
     }
 }
 
-/// The message of a step, in pieces of `most` bytes.
+/// Fetches the input of a step, in pieces of `piece_bytes` bytes.
 pub(crate) async fn message(client: &Client, stage: &Stage, step: u64, most: usize) -> Result<Bytes, Status> {
     whole(most, |piece| async move {
         let request = v1::FetchMessageRequest { stage: Some(stage.into()), step, piece: Some(piece) };
@@ -38,8 +38,8 @@ pub(crate) async fn message(client: &Client, stage: &Stage, step: u64, most: usi
     .await
 }
 
-/// Asks for pieces until there are as many bytes as there must be. An answer of size 0 is whole: that of a coordinator that
-/// knows no pieces.
+/// Requests pieces until the announced size is reached, and concatenates them. An older coordinator without chunking
+/// announces the size 0 and sends the complete value.
 async fn whole<F>(most: usize, ask: impl Fn(v1::Piece) -> F) -> Result<Bytes, Status>
 where
     F: Future<Output = Result<(Bytes, u64), Status>>,
@@ -53,7 +53,7 @@ where
     while (all.len() as u64) < size {
         let (next, _) = piece(all.len()).await?;
         if next.is_empty() {
-            return Err(Status::data_loss(format!("only {} of {size} bytes came", all.len())));
+            return Err(Status::data_loss(format!("received only {} of {size} bytes", all.len())));
         }
         all.extend_from_slice(&next);
     }

@@ -33,7 +33,7 @@ pub(crate) struct PageCache {
 pub(crate) struct StagePages(Option<(PageIndex, Arc<PageCache>)>);
 
 impl StagePages {
-    /// Joins the dataset of the stage's work to its files.
+    /// Attaches the file list to the stage's dataset.
     pub(crate) fn attach(self, dataset: Dataset) -> Result<StageDataset, Fault> {
         Ok(match self.0 {
             Some((index, cache)) => StageDataset::from_pages(dataset, index, cache)?,
@@ -47,7 +47,8 @@ impl PageCache {
         Self { client, piece_bytes, documents: Mutex::default() }
     }
 
-    /// Unwraps paged work and fetches its index. Every worker needs the index, so it comes as a broadcast.
+    /// Unwraps a paged stage specification and fetches its index. Every worker needs the index, so it comes as a
+    /// broadcast.
     pub(crate) async fn resolve(self: Arc<Self>, work: Work, exchange: &WorkerExchange) -> Result<(Work, StagePages), Fault> {
         let Work::Paged { work, index } = work else { return Ok((work, StagePages(None))) };
         let bytes = self.get_or_fetch(&index, exchange.fetch_broadcast(&index, self.piece_bytes)).await;
@@ -76,7 +77,7 @@ impl PageCache {
 
     fn insert(&self, hash: &str, bytes: Bytes) {
         let mut documents = self.documents.lock().unwrap_or_else(PoisonError::into_inner);
-        // Stages that run side by side may have fetched the same document.
+        // Concurrent stages may have fetched the same document.
         documents.retain(|(cached, _)| cached != hash);
         documents.push_back((hash.to_owned(), bytes));
         let mut total: usize = documents.iter().map(|(_, bytes)| bytes.len()).sum();

@@ -1,5 +1,7 @@
-//! Partials of shards, merged along the tree while others are computed: of a step over many slots a partial has megabytes, and
-//! no more of them are held than threads compute and blocks wait for their siblings.
+//! Streaming merge of per-shard partials along the reduction tree.
+//!
+//! With wide data, one partial can take megabytes. Partials are therefore merged while other shards are still being
+//! computed. At any time, there is only one per thread, plus those of the blocks that are waiting for their siblings.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -14,18 +16,20 @@ use crate::error::ShardFault;
 use crate::sums::{Room, Summed};
 use crate::timing::nanos;
 
-/// What the shards of some ranges come to.
+/// The merged partials of some shard ranges.
 pub(crate) struct Merged<T> {
-    /// The fewest blocks of each range.
+    /// The minimal set of reduction tree blocks that covers each range, with their partials.
     pub blocks: Vec<(Block, Option<Summed<T>>)>,
-    /// Rows of all shards.
+    /// The total number of rows in the visited shards.
     pub rows: u64,
-    /// Time that merging took, a thread.
+    /// The average time per thread spent merging, in nanoseconds.
     pub merge_ns: u64,
 }
 
-/// Computes the shards of `ranges` in their order, with `leaf`, which gives a partial and the shard's rows. If there
-/// is an ascending list of `active` shards, all others count as empty and are not visited.
+/// Computes the shards in `ranges` in parallel and merges their partials along the reduction tree.
+///
+/// `leaf` returns the partial and the row count of a shard. If the ascending list `active` is given, all other shards
+/// count as empty and are not visited.
 pub(crate) fn merged<T: Send>(
     ranges: &[Range<u32>],
     active: Option<&[u32]>,
@@ -36,6 +40,8 @@ pub(crate) fn merged<T: Send>(
 ) -> Result<Merged<T>, ShardFault> {
     let mergers: Vec<Mutex<Merger<Summed<T>>>> = ranges.iter().map(|_| Mutex::new(Merger::new(leaves))).collect();
     let (next, rows, merging) = (AtomicUsize::new(0), AtomicU64::new(0), AtomicU64::new(0));
+    // Inserts a block and, while its sibling is present, merges the two into their parent. Merging happens outside the
+    // lock.
     let put = |at: usize, mut block: Block, mut value: Option<Summed<T>>| -> Result<(), ShardFault> {
         let shard = block.range(leaves).start;
         loop {
@@ -92,14 +98,14 @@ mod tests {
     fn blocks_are_those_of_one_thread_and_few_partials_are_alive() {
         let pool = rayon::ThreadPoolBuilder::new().num_threads(4).build().unwrap();
         let ranges = [3..40, 64..100];
-        // What a merge gives shows its place in the tree.
+        // The parentheses in the result record the order of the merges.
         let merge = |a: String, b: String| Ok(format!("({a} {b})"));
         let leaf = |shard: u32| Ok(((!shard.is_multiple_of(7)).then(|| shard.to_string()), 2));
         for fits in [0, 1, 1_000] {
             let budget = MemoryBudget::new(fits * 100);
             let found = pool.install(|| merged(&ranges, None, 101, &Room::new(&budget, 100), leaf, merge)).unwrap();
             assert_eq!(found.rows, 2 * 73);
-            // A grant for each value that is left, none for what was merged away.
+            // Only the remaining values hold a reservation.
             let left = found.blocks.iter().filter(|(_, value)| value.is_some()).count() as u64;
             assert_eq!(budget.used(), left * 100);
             let mut expected = Vec::new();

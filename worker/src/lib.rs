@@ -1,5 +1,6 @@
-//! The worker: joins a coordinator, prepares and keeps the shards that it is leased, and answers
-//! each step with partials. It decides nothing.
+//! The worker process. It joins a coordinator, encodes and caches the shards that are leased to it, and computes their
+//! partials (partial results) in each step. It also runs query tasks. All scheduling decisions are made by the
+//! coordinator.
 
 pub mod agent;
 pub mod cache;

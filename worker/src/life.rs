@@ -1,5 +1,8 @@
-//! The life of a worker process: it joins, works, and joins again whenever it was cut off, with what its
-//! cache holds, until it is asked to leave or told to give up.
+//! Worker startup and the reconnect loop.
+//!
+//! A worker runs one session after another. When it loses its coordinator, it reconnects with backoff and keeps its
+//! shard cache. It exits when it is drained or stopped, when the coordinator rejects it, or when the reconnect timeout
+//! expires.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,29 +26,30 @@ use crate::queries::Queries;
 use crate::session::{Ending, stay};
 use crate::stage::Bench;
 
-/// Time that a worker takes to leave in order unless it is told otherwise.
+/// The default time that a worker has to finish its work when it is drained.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// A stay of this length was a good one: the next pause is a short one again.
+/// A session that lasts at least this long resets the reconnect backoff.
 const GOOD_STAY: Duration = Duration::from_secs(2);
 
-/// While the coordinator is away this often a line says so.
+/// The interval between warnings while the coordinator is unreachable.
 const REMIND: Duration = Duration::from_secs(10);
 
 /// The stack size of all threads. Decoding and evaluating the deepest accepted SQL expression needs more than the default of
 /// 2 MiB in a debug build. Only the pages that are used take memory.
 const THREAD_STACK_BYTES: usize = 16 << 20;
 
-/// How a worker ended by itself.
+/// The way in which a worker exited without an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
-    /// It left in order, asked by a signal or by the coordinator.
+    /// The worker drained after a signal or at the coordinator's request.
     Left,
-    /// It was asked twice and ended at once.
+    /// The worker received a second signal and exited immediately.
     Stopped,
 }
 
-/// Runs a worker to its end. Control, data transfer and reading have runtimes of their own.
+/// Runs a worker until it exits. Control traffic, data transfer and reading each have their own tokio runtime, and
+/// partials are computed on a rayon pool.
 pub fn run(options: WorkerOptions) -> anyhow::Result<Ended> {
     if let Some(parent) = options.parent {
         end_with(parent)?;
@@ -60,7 +64,7 @@ pub fn run(options: WorkerOptions) -> anyhow::Result<Ended> {
     let network = start_runtime("network", threads.div_ceil(4).min(8))?;
     let pool = rayon::ThreadPoolBuilder::new().num_threads(threads).stack_size(THREAD_STACK_BYTES);
     let pool = pool.thread_name(|i| format!("compute-{i}")).build()?;
-    let spill = Scratch::new(options.spill.as_deref(), "sheaf-spill-").context("create the spill folder")?;
+    let spill = Scratch::new(options.spill.as_deref(), "sheaf-spill-").context("create the spill directory")?;
     let level = match &options.kernel_level {
         Some(name) => Level::named(name)?,
         None => Level::detect(),
@@ -94,7 +98,8 @@ pub fn run(options: WorkerOptions) -> anyhow::Result<Ended> {
     result
 }
 
-/// Joins again and again. What is cached stays; orders of an earlier stay are broken off.
+/// Runs sessions until the worker exits. The cache survives a reconnect, but the commands of the previous session are
+/// canceled.
 async fn live(options: &WorkerOptions, bench: &Bench, queries: &Queries, mut shutdown: Shutdown) -> anyhow::Result<Ended> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
     let mut away = Away::default();
@@ -106,13 +111,14 @@ async fn live(options: &WorkerOptions, bench: &Bench, queries: &Queries, mut shu
         let (why, joined) = match ending {
             Ending::Left => return Ok(Ended::Left),
             Ending::Stopped => return Ok(Ended::Stopped),
-            // Who was welcome before is only early: credentials are being exchanged, or it is another's port for now.
+            // If the worker has joined before, treat a denial as temporary: credentials may be being rotated, or
+            // another process may have the port for now.
             Ending::Refused(error) if welcome && error.exit() == Exit::Denied => (error.to_string(), false),
             Ending::Refused(error) => return Err(error.into()),
             Ending::Broken { why, joined } => (why, joined),
         };
         if shutdown.so_far() > Asked::No {
-            info!("asked to leave while cut off from the coordinator");
+            info!("shutdown requested while disconnected from the coordinator");
             return Ok(Ended::Left);
         }
         welcome |= joined;
@@ -134,7 +140,7 @@ async fn live(options: &WorkerOptions, bench: &Bench, queries: &Queries, mut shu
     }
 }
 
-/// A time without a coordinator.
+/// A period without a connection to the coordinator.
 struct Away {
     since: Instant,
     said: Option<Instant>,
@@ -147,28 +153,28 @@ impl Default for Away {
 }
 
 impl Away {
-    /// Says once, and then now and then, that the coordinator is away.
+    /// Logs a failed attempt, as a warning at most once per `WARNING_INTERVAL` and at the debug level otherwise.
     fn say(&mut self, why: &str, pause: Duration) {
         let (away_s, pause_ms) = (self.since.elapsed().as_secs(), pause.as_millis() as u64);
         if self.said.is_none_or(|said| said.elapsed() >= REMIND) {
             self.said = Some(Instant::now());
-            warn!(why, away_s, pause_ms, "not in the cluster; trying again");
+            warn!(why, away_s, pause_ms, "not connected to the coordinator; retrying");
         } else {
-            debug!(why, away_s, pause_ms, "not in the cluster; trying again");
+            debug!(why, away_s, pause_ms, "not connected to the coordinator; retrying");
         }
     }
 }
 
-/// Has the system end this process when `parent` ends, even if this one is stopped then.
+/// Asks the kernel to kill this process when `parent` exits. This also works while this process is suspended.
 #[cfg(target_os = "linux")]
 fn end_with(parent: u32) -> anyhow::Result<()> {
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
-        .context("ask the system to end this process with its parent")?;
-    // It may have ended before it could be watched.
+        .context("set the parent-death signal")?;
+    // The parent may have exited before the signal was set.
     is_parent(parent)
 }
 
-/// Elsewhere this process looks for itself, twice a second.
+/// Aborts this process when `parent` exits, which a thread checks twice a second.
 #[cfg(not(target_os = "linux"))]
 fn end_with(parent: u32) -> anyhow::Result<()> {
     is_parent(parent)?;

@@ -1,4 +1,4 @@
-//! What a worker counts, behind one struct with small methods, and its pages on the admin port.
+//! Prometheus metrics of a worker, and its admin endpoints.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use sheaf_runtime::metrics::{By, Count, Exposition, Level, Seconds};
 use crate::cache::ShardCache;
 use crate::stage::Answer;
 
-/// Counters of a worker; cheap to clone.
+/// The metrics of a worker. Clones share the state.
 #[derive(Clone)]
 pub struct Metrics {
     inner: Arc<Inner>,
@@ -47,7 +47,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// All at zero; not ready, for it has not joined.
+    /// Creates zeroed metrics. The worker is not ready until it has joined a cluster.
     pub fn new() -> Self {
         let mut e = Exposition::new("worker");
         let inner = Inner {
@@ -55,19 +55,19 @@ impl Metrics {
             connected: e.level("connected", "1 while the worker is a member of a cluster"),
             joins: e.count("joins", "Times that the worker joined; each after the first is a reconnection"),
             cache_bytes: e.level("cache_bytes", "Encoded shards in memory"),
-            spilled_bytes: e.level("spilled_bytes", "Encoded shards and per-shard state in the spill folder"),
+            spilled_bytes: e.level("spilled_bytes", "Encoded shards and per-shard state in the spill directory"),
             peer_bytes: e.count("peer_bytes_sent", "Bytes of partials and relayed broadcasts sent to other workers"),
-            state_written_bytes: e.count("state_spill_written_bytes", "Bytes of per-shard state written to the spill folder"),
-            state_read_bytes: e.count("state_spill_read_bytes", "Bytes of per-shard state read from the spill folder"),
+            state_written_bytes: e.count("state_spill_written_bytes", "Bytes of per-shard state written to the spill directory"),
+            state_read_bytes: e.count("state_spill_read_bytes", "Bytes of per-shard state read from the spill directory"),
             state_discards: e.count("state_discards", "Times that the state of a shard was dropped and must be recomputed"),
             budget_bytes: e.level("memory_budget_bytes", "The budget that --memory sets"),
-            budget_used_bytes: e.level("memory_budget_used_bytes", "Bytes of the budget that are granted"),
-            rows: e.count("rows", "Rows gone through, over all steps"),
+            budget_used_bytes: e.level("memory_budget_used_bytes", "Bytes of the memory budget that are reserved"),
+            rows: e.count("rows", "Rows processed, summed over all steps"),
             read_bytes: e.count("read_bytes", "Bytes of input read"),
             read: e.seconds("read_seconds", "Time spent reading and encoding"),
-            compute: e.seconds("compute_seconds", "Time spent on partials"),
+            compute: e.seconds("compute_seconds", "Time spent computing partials"),
             merge: e.seconds("merge_seconds", "Time spent merging partials"),
-            answers: e.count("answers", "Orders of shards of a step that were answered"),
+            answers: e.count("answers", "Shard assignments that were computed"),
             blocks: e.count("blocks_pushed", "Blocks of partials that were sent"),
             pushes: e.count("pushes", "Messages with blocks that were sent"),
             pushed_bytes: e.count("pushed_bytes", "Bytes of blocks that were sent"),
@@ -77,25 +77,25 @@ impl Metrics {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Whether the worker takes work.
+    /// Returns the readiness state.
     pub fn readiness(&self) -> &Readiness {
         &self.inner.readiness
     }
 
-    /// The worker is a member of a cluster.
+    /// Records that the worker joined a cluster, and marks it as ready.
     pub fn joined(&self) {
         self.inner.joins.inc();
         self.inner.connected.set(1);
         self.inner.readiness.ready();
     }
 
-    /// The worker is a member no more.
+    /// Records that the session ended, and marks the worker as not ready.
     pub fn left(&self, why: &str) {
         self.inner.connected.set(0);
         self.inner.readiness.not_ready(why);
     }
 
-    /// An order was computed.
+    /// Records the row count and timings of a finished `Compute` command.
     pub fn answered(&self, answer: &Answer) {
         self.inner.answers.inc();
         self.inner.rows.inc_by(answer.rows);
@@ -105,7 +105,7 @@ impl Metrics {
         self.inner.merge.add_ns(answer.merge_ns);
     }
 
-    /// A message with so many blocks of so many bytes was sent.
+    /// Records a message with partials that was sent to the coordinator.
     pub fn pushed(&self, blocks: usize, bytes: usize) {
         self.inner.pushes.inc();
         self.inner.blocks.inc_by(blocks as u64);
@@ -138,19 +138,19 @@ impl Metrics {
         [&self.inner.state_written_bytes, &self.inner.state_read_bytes, &self.inner.state_discards].map(Count::get)
     }
 
-    /// A shard could not be computed.
+    /// Counts a shard that could not be computed.
     pub fn shard_failed(&self, retry: bool) {
         self.inner.failures.of(if retry { "yes" } else { "no" }).inc();
     }
 }
 
-/// [`Pages`] of a worker.
+/// The admin endpoints of a worker.
 pub struct WorkerPages {
-    /// What is counted.
+    /// The worker's metrics.
     pub metrics: Metrics,
-    /// Encoded shards.
+    /// The cache whose size is reported.
     pub cache: ShardCache,
-    /// The budget that they are part of.
+    /// The memory budget whose usage is reported.
     pub budget: MemoryBudget,
 }
 
@@ -172,7 +172,7 @@ impl Pages for WorkerPages {
     }
 
     async fn live(&self) -> Result<(), String> {
-        // That this answers shows that the control threads turn.
+        // This runs on the control runtime, so any response shows that the runtime is alive.
         Ok(())
     }
 

@@ -7,35 +7,36 @@ use std::time::Duration;
 use sheaf_dataflow::stores::StoreOptions;
 use sheaf_runtime::connect::Target;
 
-/// How a worker runs.
+/// The configuration of a worker.
 #[derive(Debug, Clone)]
 pub struct WorkerOptions {
-    /// The coordinator, and by what to trust it.
+    /// The coordinator's address and the credentials to use.
     pub join: Target,
-    /// Threads that read and compute; at least 1.
+    /// The number of threads for reading and computing. At least one is used.
     pub threads: usize,
-    /// Budget for cached shards, bytes.
+    /// The memory limit of the process, in bytes.
     pub memory_bytes: u64,
-    /// Folder for spilled shards; a temporary one of the process's own if absent.
+    /// The directory for spill files. The default is a temporary directory.
     pub spill: Option<PathBuf>,
     /// Object stores that may be read.
     pub stores: StoreOptions,
-    /// Every partial is computed twice and caches are dropped at random.
+    /// Checks determinism by computing every partial twice and dropping cached data at random.
     pub paranoid: bool,
-    /// Instruction set of the kernels; absent: the best that this machine has. The bits are the same.
+    /// The SIMD instruction set of the kernels. The default is the best one available. It does not affect results.
     pub kernel_level: Option<String>,
-    /// What people call the worker.
+    /// The worker's display name.
     pub name: String,
-    /// Time without a coordinator after which the worker ends; absent: it tries for ever.
+    /// The time without a coordinator after which the worker exits. If `None`, it retries forever.
     pub give_up_after: Option<Duration>,
-    /// Time to finish what is under way when asked to leave; then it is handed back.
+    /// The time to finish work in progress when draining. After that, the coordinator reassigns the work.
     pub drain_timeout: Duration,
-    /// Process with which the worker ends, however that one ends; absent: it lives by itself.
+    /// The ID of a parent process. If set, the worker is killed when that process exits for any reason.
     pub parent: Option<u32>,
-    /// Where metrics and readiness are shown, on loopback; absent: nowhere.
+    /// The loopback address of the admin server for metrics and readiness. If `None`, there is no admin server.
     pub admin: Option<SocketAddr>,
     /// The address that serves shuffle data and partials. The default is a free port, on loopback if a secret is used.
     pub listen: Option<SocketAddr>,
-    /// Host by which other workers reach this one; absent: the address on the way to the coordinator.
+    /// The host at which other workers reach this one. The default is the listen address or, if that is unspecified,
+    /// the local address of the route to the coordinator.
     pub advertise: Option<String>,
 }

@@ -1,13 +1,16 @@
-//! Encoded shards taken apart and put together: a part is what one name of a view stands for.
+//! Splitting of encoded shards into cacheable parts, and their reassembly.
+//!
+//! A part is one component of an encoded view: a column, the target, the weights, the offsets, the query IDs, the row
+//! IDs or the row layout.
 
 use sheaf_dataflow::view::Part;
 use sheaf_learn::shard::{Column, EncodedShard, Frame, Shared};
 use sheaf_records::fault::Fault;
 
-/// The values of a part of one shard; a clone shares them.
+/// The values of one part of one shard. Clones share the data.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Values {
-    /// Where rows stand.
+    /// The row layout: the sizes of the data splits and folds.
     Frame(Frame),
     /// A column.
     Column(Column),
@@ -18,7 +21,7 @@ pub enum Values {
 }
 
 impl Values {
-    /// Bytes in memory.
+    /// Returns the size in memory, in bytes.
     pub fn bytes(&self) -> u64 {
         let bytes = match self {
             Values::Frame(frame) => size_of::<Values>() + frame.folds.len() * size_of::<usize>(),
@@ -30,7 +33,8 @@ impl Values {
     }
 }
 
-/// Takes apart a shard that the view with only `parts` made: the values of each part that it has, in their order.
+/// Splits a shard into the values of `parts`, in that order. The shard must have been encoded by a view with exactly
+/// these parts.
 pub fn take_apart((shard, frame): (EncodedShard, Frame), parts: &[Part]) -> Result<Vec<Values>, Fault> {
     let EncodedShard { columns, target, weight, offset, query, row_ids, .. } = shard;
     let mut columns = columns.into_iter();
@@ -46,11 +50,11 @@ pub fn take_apart((shard, frame): (EncodedShard, Frame), parts: &[Part]) -> Resu
             Part::RowIds => row_ids.clone().map(Values::Ids),
         }
     };
-    let missing = |part| move || Fault::internal(format!("a view made no {part:?}"));
+    let missing = |part| move || Fault::internal(format!("the encoded shard has no {part:?}"));
     parts.iter().map(|part| take(part).ok_or_else(missing(*part))).collect()
 }
 
-/// Puts a shard together from the values of all parts of its view, as it is seen with a fold held out.
+/// Assembles a shard from the values of its parts, with the fold `held_out` held out if one is given.
 pub fn put_together(
     index: u32,
     parts: impl Iterator<Item = (Part, Values)>,
@@ -67,7 +71,7 @@ pub fn put_together(
             (Part::Offset, Values::Numbers(values)) => shard.offset = Some(values),
             (Part::Query, Values::Column(Column::Code(numbers))) => shard.query = Some(numbers),
             (Part::RowIds, Values::Ids(ids)) => shard.row_ids = Some(ids),
-            (part, _) => return Err(Fault::internal(format!("{part:?} of shard {index} has the values of another part"))),
+            (part, _) => return Err(Fault::internal(format!("{part:?} of shard {index} has values of the wrong type"))),
         }
     }
     shard.seen(&rows, held_out).ok_or_else(|| Fault::internal(format!("shard {index} has no fold {held_out:?}")))

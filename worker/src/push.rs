@@ -1,5 +1,4 @@
-//! Sends partials and the results of partitions to the coordinator, apart from the control stream and in messages of bounded
-//! size.
+//! Upload of partials and partition results to the coordinator, on the data connection and in messages of bounded size.
 
 use std::ops::Range;
 
@@ -11,19 +10,19 @@ use sheaf_proto::v1::{self, BlockValue};
 use crate::control_client::Client;
 use crate::stage::{Answer, Bench};
 
-/// Names what the blocks belong to.
+/// Identifies the worker, stage, step and lease that uploaded values belong to.
 pub(crate) struct Address {
     /// The sender.
     pub worker: u64,
-    /// Stage.
+    /// The stage.
     pub stage: Stage,
-    /// Step of the stage.
+    /// The step of the stage.
     pub step: u64,
-    /// The lease that they were computed under.
+    /// The fencing token of the lease under which the values were computed.
     pub token: Token,
 }
 
-/// Sends all partials of an answer; the time spent goes with the first message.
+/// Sends all partials of a result. The timings go with the first message.
 pub(crate) async fn push(client: &mut Client, address: &Address, answer: Answer, bench: &Bench) -> Result<(), tonic::Status> {
     let spent = v1::Spent {
         read_ns: answer.read_ns,
@@ -33,7 +32,7 @@ pub(crate) async fn push(client: &mut Client, address: &Address, answer: Answer,
         bytes_read: answer.bytes_read,
         fetch_ns: answer.fetch_ns,
     };
-    // The blocks' memory is counted until the last of them is sent.
+    // Hold the memory reservation until the last block is sent.
     let Answer { blocks, shards, grant: _grant, .. } = answer;
     let values = blocks.into_iter().map(|(range, value)| describe_partial(range, shards, value)).collect();
     send(client, address, values, Some(spent), bench).await
@@ -68,7 +67,7 @@ async fn send(
             blocks,
             spent: spent.take(),
         };
-        // Before the answer: the block that ends the stage closes it, and this task with it.
+        // Count before sending, because the last block of a stage closes the stage and cancels this task.
         bench.metrics.pushed(count, bytes);
         client.push_blocks(request).await?;
     }
@@ -85,7 +84,7 @@ fn describe_partial(range: Range<u32>, shards: u32, value: Option<Vec<u8>>) -> B
     }
 }
 
-/// Groups values into messages of about `most` bytes. A larger value is cut into several messages of its own.
+/// Groups values into messages of about `max_bytes` bytes. A larger value is split across several messages of its own.
 pub(crate) fn batch_values(values: Vec<BlockValue>, most: usize) -> Vec<Vec<BlockValue>> {
     let mut out: Vec<Vec<BlockValue>> = Vec::new();
     let mut room = 0;

@@ -1,5 +1,7 @@
-//! A worker's part in queries: it serves rows to others on a port of its own, and for as long as a stay lasts it takes
-//! tasks and hears what is new about queries.
+//! The worker's Ballista executor.
+//!
+//! The worker serves shuffle data to other workers on its own port for as long as the process runs. During a session,
+//! it also polls the coordinator for query tasks and follows its notifications about queries.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::Path;
@@ -25,17 +27,17 @@ use crate::control_client::Client;
 use crate::options::WorkerOptions;
 use crate::stage::Bench;
 
-/// Pause before a worker that is out of the query engine tries to be in it again.
+/// The delay before the executor registers again after losing its stream.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Part of the memory budget that queries may take: half.
+/// The divisor of the memory budget that gives the share of queries: half.
 const SHARE: u64 = 2;
-/// Least memory that tasks are given, bytes: with less nothing can be sorted.
+/// The minimum memory for query tasks, in bytes. Sorts cannot run with less.
 const LEAST: u64 = 32 << 20;
 
-/// Number of the stay, so that no name comes twice.
+/// Counts registrations, so that each one gets a unique executor name.
 static STAY: AtomicU64 = AtomicU64::new(0);
 
-/// The worker's part in queries; cheap to clone.
+/// The worker's query executor and its shuffle server. It is cheap to clone.
 #[derive(Clone)]
 pub struct Queries {
     executor: QueryExecutor,
@@ -43,22 +45,22 @@ pub struct Queries {
     pub(crate) address: String,
     threads: u32,
     memory: u64,
-    /// The stay under way.
+    /// The current registration with the scheduler.
     stay: Arc<Mutex<Part>>,
     _server: Arc<AbortOnDropHandle<()>>,
 }
 
-/// This worker among the members of the query engine.
+/// The state of this executor's registration with the Ballista scheduler.
 #[derive(Debug, Default)]
 struct Part {
-    /// Its name there, while it is one.
+    /// The executor's name while it is registered.
     name: Option<String>,
-    /// It leaves, and does not come back.
+    /// Whether the worker is draining, in which case it does not register again.
     leaving: bool,
 }
 
 impl Queries {
-    /// Listens for other workers; takes no tasks before [`Queries::take_part`].
+    /// Starts the server for other workers. No tasks run until [`WorkerQueryService::run_executor`] is called.
     pub async fn start(options: &WorkerOptions, bench: &Bench, folder: &Path) -> anyhow::Result<Self> {
         let (trust, cache, stores) = (&options.join.trust, &bench.cache, &bench.stores);
         let listen = match options.listen {
@@ -99,10 +101,10 @@ impl Queries {
         let serving = async move {
             let served = connect::server().layer(GuardLayer::new(door)).add_routes(routes);
             if let Err(error) = served.serve_with_incoming(accept(listener, tls)).await {
-                warn!(%error, "rows of queries cannot be served any more");
+                warn!(%error, "the shuffle server stopped");
             }
         };
-        info!(%address, host, "serving rows of queries to other workers");
+        info!(%address, host, "serving shuffle data to other workers");
         let server = Arc::new(AbortOnDropHandle::new(bench.network.spawn(serving)));
         let address = match host.parse::<IpAddr>() {
             Ok(ip) => SocketAddr::new(ip, address.port()).to_string(),
@@ -111,7 +113,7 @@ impl Queries {
         Ok(Self { executor, address, threads, memory, stay: Arc::default(), _server: server })
     }
 
-    /// Takes part in queries until dropped.
+    /// Registers with the scheduler and runs query tasks until the future is dropped or the worker drains.
     pub async fn take_part(self, instance: u64, worker: u64, mut client: Client, channel: Channel) {
         loop {
             let name = Member::name(instance, worker, STAY.fetch_add(1, Ordering::Relaxed));
@@ -127,8 +129,8 @@ impl Queries {
                 Err(status) => status.message().to_owned(),
             };
             self.part().name = None;
-            // The control stream tells whether the worker is still in the cluster; this one only follows it.
-            debug!(why, "out of the query engine; trying again");
+            // Just retry. The control stream decides whether the worker is still in the cluster.
+            debug!(why, "disconnected from the query scheduler; retrying");
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -137,14 +139,15 @@ impl Queries {
         self.stay.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the name of a new stay; false for a worker that leaves.
+    /// Records the name of a new registration. Returns `false` if the worker is draining.
     fn enter(&self, name: &str) -> bool {
         let mut part = self.part();
         part.name = Some(name.to_owned()).filter(|_| !part.leaving);
         part.name.is_some()
     }
 
-    /// Leaves in order: takes no more tasks, finishes those that it has, and waits until nobody reads its rows.
+    /// Drains the executor: accepts no more tasks, finishes the running ones, and waits until no query needs its
+    /// shuffle data.
     pub async fn leave(self, mut client: Client) {
         let name = {
             let mut part = self.part();
@@ -154,12 +157,13 @@ impl Queries {
         let Some(name) = name else { return };
         match client.leave_queries(LeaveQueriesRequest { name }).await {
             Ok(_) => self.executor.settle().await,
-            // Without the coordinator there is nobody to finish for.
-            Err(status) => debug!(why = status.message(), "left the query engine without its coordinator"),
+            // Without the coordinator, there is no point in finishing the tasks.
+            Err(status) => debug!(why = status.message(), "cannot drain the query executor because the coordinator is unreachable"),
         }
         debug!("no query needs this worker any more");
     }
 
+    /// Forwards the coordinator's notifications to the executor, and returns the reason why the stream ended.
     async fn follow(&self, mut signals: Streaming<FollowQueriesResponse>) -> String {
         loop {
             match signals.message().await {
@@ -176,7 +180,8 @@ impl Queries {
     }
 }
 
-/// Loopback where a secret is the trust or the coordinator is there, else all addresses of the coordinator's family.
+/// Returns a free port on loopback if a secret is used or the coordinator is on loopback. Otherwise, returns a free
+/// port on all interfaces of the coordinator's address family.
 fn default_listen(join: &Target) -> anyhow::Result<SocketAddr> {
     if matches!(join.trust, Trust::Secret(_)) {
         return Ok(SocketAddr::from(([127, 0, 0, 1], 0)));
@@ -188,7 +193,7 @@ fn default_listen(join: &Target) -> anyhow::Result<SocketAddr> {
     })
 }
 
-/// A free port of all addresses. Those of the sixth version take calls to those of the fourth, too.
+/// Returns the wildcard address with port 0 in the family of `like`. The IPv6 wildcard also accepts IPv4 connections.
 fn any(like: IpAddr) -> SocketAddr {
     if like.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() }
 }
@@ -198,19 +203,20 @@ fn resolve(join: &Target) -> anyhow::Result<SocketAddr> {
     coordinator.context("the coordinator's address resolves to nothing")
 }
 
-/// The address by which others in the cluster reach a listener: its own, or that of the way to the coordinator.
+/// Returns the address to advertise: the listen address or, if that is a wildcard, the local address of the route to
+/// the coordinator.
 fn reachable(join: &Target, listening: IpAddr) -> anyhow::Result<IpAddr> {
     if !listening.is_unspecified() {
         return Ok(listening);
     }
     let coordinator = resolve(join)?;
-    // Connecting a datagram socket sends nothing: it asks the system for the way.
+    // Connecting a UDP socket sends no packet. It only makes the kernel select a route.
     let socket = UdpSocket::bind(any(coordinator.ip())).context("open a socket")?;
-    socket.connect(coordinator).context("find the way to the coordinator; give --advertise HOST")?;
+    socket.connect(coordinator).context("find a route to the coordinator; give --advertise HOST")?;
     Ok(socket.local_addr()?.ip())
 }
 
-/// Memory for queries, from the budget that cached shards keep to as well.
+/// Reserves query memory from the same budget as the shard cache.
 struct Share {
     cache: ShardCache,
 }
@@ -223,7 +229,8 @@ impl QueryMemory for Share {
                 return (wanted, Box::new(grant));
             }
             if wanted <= LEAST {
-                // Shards in use are not given up; tasks that wait for ever would be worse than a little too much.
+                // Shards in use cannot be evicted. Exceeding the budget slightly is better than blocking the tasks
+                // forever.
                 return (LEAST, Box::new(self.cache.budget().take(LEAST)));
             }
             wanted = (wanted / 2).max(LEAST);

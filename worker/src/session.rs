@@ -1,4 +1,4 @@
-//! One stay in the cluster: from the hello to the end of the control stream, whoever ends it.
+//! Worker session: one control stream to the coordinator, from the `Hello` message until either side ends it.
 
 mod schema_tasks;
 
@@ -27,40 +27,40 @@ use crate::options::WorkerOptions;
 use crate::queries::Queries;
 use crate::stage::Bench;
 
-/// What this process is known by from stay to stay.
+/// A random ID by which the coordinator recognizes this process across sessions.
 static INSTANCE: LazyLock<u64> = LazyLock::new(|| RandomState::new().build_hasher().finish());
 
-/// How a stay ended.
+/// The way in which a session ended.
 #[derive(Debug)]
 pub(crate) enum Ending {
-    /// The worker owes nothing and was let go, or had no time left to leave in order.
+    /// The worker finished draining, or the drain timeout expired.
     Left,
-    /// It was asked to end at once.
+    /// An immediate shutdown was requested.
     Stopped,
-    /// The stream broke, or the coordinator held the worker for lost: it may come back.
+    /// The connection failed, or the coordinator declared the worker lost. The worker may reconnect.
     Broken {
-        /// What happened.
+        /// The cause.
         why: String,
-        /// Whether it had been welcomed before.
+        /// Whether the coordinator had accepted the worker in this session.
         joined: bool,
     },
-    /// The coordinator does not take this worker, now or later.
+    /// The coordinator rejected the worker, or connecting failed with an error that a retry cannot fix.
     Refused(WorkerError),
 }
 
 impl Ending {
-    /// Why the worker is in no cluster now.
+    /// Returns the reason that the readiness endpoint reports.
     pub(crate) fn why(&self) -> &str {
         match self {
             Ending::Left => "it has left the cluster",
             Ending::Stopped => "it is stopping",
-            Ending::Broken { .. } => "it has lost its coordinator and tries to join again",
-            Ending::Refused(_) => "the coordinator refuses it",
+            Ending::Broken { .. } => "it has lost its coordinator and is reconnecting",
+            Ending::Refused(_) => "the coordinator rejected it",
         }
     }
 }
 
-/// Joins the coordinator and carries out its commands until one of the two ends the stay.
+/// Joins the coordinator and executes its commands until either side ends the session.
 pub(crate) async fn stay(options: &WorkerOptions, bench: &Bench, queries: &Queries, shutdown: &mut Shutdown) -> Ending {
     let mut stopped = shutdown.clone();
     tokio::select! {
@@ -71,11 +71,12 @@ pub(crate) async fn stay(options: &WorkerOptions, bench: &Bench, queries: &Queri
             }
             Err(ending) => ending,
         },
-        // Nothing is under way before the welcome.
+        // No work is in progress before the worker has joined, so a shutdown request ends the session immediately.
         _ = stopped.asked(Asked::ToLeave), if shutdown.so_far() == Asked::No => Ending::Left,
     }
 }
 
+/// The control and data clients, the control channel, and both directions of the control stream.
 type Joined = ((Client, Client), Channel, mpsc::Sender<v1::JoinClusterRequest>, Streaming<v1::JoinClusterResponse>);
 
 async fn join(options: &WorkerOptions, bench: &Bench, queries: &Queries) -> Result<Joined, Ending> {
@@ -85,7 +86,7 @@ async fn join(options: &WorkerOptions, bench: &Bench, queries: &Queries) -> Resu
         false => Ending::Refused(WorkerError::Connect(error)),
     };
     let channel = connect_worker(&options.join).await.map_err(classify)?;
-    // A connection is served by the runtime that opens it.
+    // A connection is driven by the runtime that opens it, so open the data connection on the network runtime.
     let target = options.join.clone();
     let data = AbortOnDropHandle::new(bench.network.spawn(async move { connect_worker_data(&target).await })).await;
     let data = data.map_err(|error| broken(format!("open the data connection: {error}")))?.map_err(classify)?;
@@ -98,12 +99,12 @@ async fn join(options: &WorkerOptions, bench: &Bench, queries: &Queries) -> Resu
     reports
         .send(report(Report::Hello(hello(options, bench.level, &queries.address))))
         .await
-        .map_err(|_| broken("the stream is gone".to_owned()))?;
+        .map_err(|_| broken("the control stream is closed".to_owned()))?;
     let commands = client.clone().join_cluster(ReceiverStream::new(outgoing)).await.map_err(|status| refused(&status))?;
     Ok(((client, data), channel, reports, commands.into_inner()))
 }
 
-/// What the coordinator's answer to a hello means.
+/// Classifies an error that the coordinator returned in response to `Hello`.
 fn refused(status: &Status) -> Ending {
     let why = format!("the coordinator ended the control stream: {}", status.message());
     match status.code() {
@@ -127,7 +128,7 @@ fn hello(options: &WorkerOptions, level: Level, peer_address: &str) -> v1::Hello
     }
 }
 
-/// A stay under way. Dropping it breaks off everything that was ordered.
+/// A running session. Dropping it cancels all of its commands.
 struct Stay<'a> {
     options: &'a WorkerOptions,
     bench: &'a Bench,
@@ -138,22 +139,23 @@ struct Stay<'a> {
     channel: Channel,
     reports: mpsc::Sender<v1::JoinClusterRequest>,
     commands: Streaming<v1::JoinClusterResponse>,
+    /// Present once the coordinator's `Welcome` has arrived.
     agent: Option<Agent>,
     beat: Option<AbortOnDropHandle<()>>,
-    /// Taking part in queries.
+    /// The task that runs the query executor.
     part: Option<AbortOnDropHandle<()>>,
-    /// Running schema inference tasks.
+    /// The task that runs schema inference tasks.
     inference: Option<AbortOnDropHandle<()>>,
-    /// Leaving the query engine in order, once it has begun.
+    /// The task that drains the query executor, once draining has begun.
     leaving: Option<AbortOnDropHandle<()>>,
 }
 
 impl Stay<'_> {
-    /// Lasts until somebody ends it.
+    /// Handles commands and shutdown requests until the session ends.
     async fn last(mut self, shutdown: &mut Shutdown) -> Ending {
         let mut heard = Asked::No;
         let mut deadline = None;
-        // Nothing is owed to jobs any more; queries may still need this worker.
+        // Set once the coordinator has released the worker from all jobs. Queries may still need it.
         let mut let_go = false;
         loop {
             let next = if heard == Asked::No { Asked::ToLeave } else { Asked::ToStop };
@@ -173,7 +175,7 @@ impl Stay<'_> {
                     if asked == Asked::ToStop {
                         return Ending::Stopped;
                     }
-                    info!(timeout_s = self.options.drain_timeout.as_secs(), "asked to leave; no new leases, finishing what is under way");
+                    info!(timeout_s = self.options.drain_timeout.as_secs(), "draining: accepting no new leases and finishing work in progress");
                     deadline = Some(Instant::now() + self.options.drain_timeout);
                     self.bench.metrics.readiness().not_ready("it is draining");
                     self.leave_queries();
@@ -182,15 +184,15 @@ impl Stay<'_> {
                     }
                 }
                 () = until(deadline) => {
-                    // The coordinator sees the stream end and leases the rest to others.
-                    warn!("the time to leave in order is over; what is under way is handed back");
+                    // The coordinator notices the end of the stream and leases the remaining shards to other workers.
+                    warn!("drain timeout expired; the coordinator will reassign unfinished shards");
                     return Ending::Left;
                 }
             }
         }
     }
 
-    /// Begins to leave the query engine, unless it has begun.
+    /// Starts draining the query executor, unless that has already begun.
     fn leave_queries(&mut self) {
         if self.leaving.is_none() {
             let leaving = self.queries.clone().leave(self.client.clone());
@@ -198,13 +200,14 @@ impl Stay<'_> {
         }
     }
 
+    /// Handles one item of the control stream. Returns an outcome if it ends the session.
     fn command(&mut self, command: Result<Option<v1::JoinClusterResponse>, Status>) -> Option<Ending> {
         let joined = self.agent.is_some();
         let command = match command.map(|response| response.and_then(|r| r.command)) {
             Ok(Some(command)) => command,
             Ok(None) => return Some(self.broken("the coordinator closed the control stream")),
             Err(status) if !joined => return Some(refused(&status)),
-            Err(status) => return Some(self.broken(format!("the control stream broke: {}", status.message()))),
+            Err(status) => return Some(self.broken(format!("the control stream failed: {}", status.message()))),
         };
         match command {
             Command::Welcome(welcome) if !joined => {
@@ -223,6 +226,7 @@ impl Stay<'_> {
         }
     }
 
+    /// Starts the session's background tasks after the coordinator has accepted the worker.
     fn welcome(&mut self, welcome: &v1::Welcome) {
         info!(worker = welcome.worker, coordinator = self.options.join.address, "joined");
         self.bench.metrics.joined();
@@ -242,7 +246,7 @@ impl Stay<'_> {
     }
 }
 
-/// Waits for a task; for ever if there is none. What it panicked with is no reason to stay.
+/// Waits for a task, or forever if there is none. A panic counts as completion.
 async fn ended(task: &mut Option<AbortOnDropHandle<()>>) {
     match task {
         Some(task) => drop(task.await),

@@ -241,8 +241,8 @@ impl StateContext<'_> {
             warn!(
                 folder = %self.cache.state_folder().path().display(),
                 %error,
-                "cannot use the spill folder for per-shard state, so it is recomputed, which is much slower; \
-                 free disk space, choose another --spill folder or raise --memory"
+                "cannot use the spill directory for per-shard state, so it is recomputed, which is much slower; \
+                 free disk space, choose another --spill directory or raise --memory"
             );
         }
     }

@@ -1,5 +1,7 @@
-//! Parts of shards on local disk. A file belongs to this process alone, so it holds plain values as they stand in
-//! memory; what tells them apart stays in memory. Each part has a checksum, which is verified when it is read.
+//! Spill files for encoded shards.
+//!
+//! Only this process reads a spill file, so it holds raw values in their in-memory layout. Their types, offsets and
+//! checksums stay in memory. The checksum of a part is verified whenever it is read.
 
 use std::fs::File;
 use std::io::{BufWriter, Read as _, Seek as _, SeekFrom, Write as _};
@@ -14,7 +16,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::parts::Values;
 
-/// A file of parts; removed when nobody refers to it.
+/// A spill file that is deleted when dropped.
 #[derive(Debug)]
 pub struct SpillFile {
     path: PathBuf,
@@ -37,12 +39,12 @@ impl Drop for SpillFile {
     fn drop(&mut self) {
         // State files may already have been deleted to free disk space.
         if let Some(error) = std::fs::remove_file(&self.path).err().filter(|e| e.kind() != std::io::ErrorKind::NotFound) {
-            tracing::warn!(file = %self.path.display(), %error, "spilled shard not removed");
+            tracing::warn!(file = %self.path.display(), %error, "cannot delete a spill file");
         }
     }
 }
 
-/// A part on disk.
+/// A reference to one part in a spill file. The file is deleted when its last reference is dropped.
 #[derive(Debug, Clone)]
 pub struct Spilled {
     file: Arc<SpillFile>,
@@ -52,7 +54,7 @@ pub struct Spilled {
     checksum: u64,
 }
 
-/// What the bytes of a part are.
+/// The type and the element counts of a spilled part.
 #[derive(Debug, Clone)]
 enum Shape {
     Frame(Frame),
@@ -67,12 +69,12 @@ enum Shape {
 }
 
 impl Spilled {
-    /// Bytes on disk.
+    /// Returns the size on disk, in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Reads the part back, with the bits that it had.
+    /// Reads the part back and verifies its checksum.
     pub fn read(&self) -> Result<Values, Fault> {
         let path = &self.file.path;
         let read = || {
@@ -90,17 +92,16 @@ impl Spilled {
     }
 }
 
-/// Writes parts of a shard into a new file at `path`, in their order. Nothing is left of a file that cannot be written:
-/// half of it takes room that is short.
+/// Writes parts of a shard to a new file at `path`. If that fails, the partial file is deleted to free the disk space.
 pub fn write(path: &Path, shard: u32, parts: &[Values]) -> Result<Vec<Spilled>, Fault> {
     let bytes: u64 = parts.iter().map(Values::bytes).sum();
     let failed = |e: std::io::Error| {
         let folder = path.parent().unwrap_or(path).display();
-        let help = "make room there, or give the worker another --spill folder or more --memory";
+        let help = "free disk space, or give the worker another --spill directory or more --memory";
         Fault { own: true, ..retry(format!("spill {bytes} bytes of shard {shard} to {folder}: {e}; {help}")) }
     };
     let (owner, file) = SpillFile::create(path).map_err(failed)?;
-    // From here on the file goes with its last owner.
+    // From here on, an early return drops the owner and deletes the file.
     let owner = Arc::new(owner);
     let mut writer = Writer { file: BufWriter::with_capacity(1 << 20, file), hash: Xxh3::new(), bytes: 0 };
     let mut out = Vec::new();
@@ -196,7 +197,7 @@ impl Reader {
         })
     }
 
-    /// Reads into the memory that the values stay in.
+    /// Reads `count` values directly into their final buffer.
     fn plain<T: ArrowNativeType>(&mut self, count: usize) -> std::io::Result<Vec<T>> {
         let mut buffer = MutableBuffer::from(vec![T::default(); count]);
         self.file.read_exact(buffer.as_slice_mut())?;
@@ -239,7 +240,7 @@ mod tests {
         let parts = every_kind();
         let spilled = write(&path, 0, &parts).unwrap();
         for (part, spilled) in parts.iter().zip(&spilled).rev() {
-            // NaN differs from itself: what is compared is the text, which tells bits of values apart well enough.
+            // NaN is not equal to itself, so compare the `Debug` output, which is precise enough here.
             assert_eq!(format!("{:?}", spilled.read().unwrap()), format!("{part:?}"));
         }
         let last = spilled[1].clone();

@@ -1,5 +1,8 @@
-//! One stage on one worker: opens the work document, prepares leased shards once, and has a step and a set of
-//! shards turned into tree blocks ([`crate::steps`]), or runs one-off tasks. Computing stays off the control threads.
+//! Stage execution on a worker.
+//!
+//! A [`StageRunner`] compiles a stage specification. For an iterative stage, it loads the leased shards into the cache
+//! once and computes their partials in each step (see [`crate::steps`]). Other stages consist of one-off tasks, such as
+//! counting rows or writing files. No computation runs on the control runtime.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -35,12 +38,12 @@ use crate::parts::take_apart;
 use crate::steps::{Encoder, Steps, Told};
 use crate::timing::nanos;
 
-/// What all stages of a worker share.
+/// The resources that all stages of a worker share.
 #[derive(Clone)]
 pub struct Bench {
     /// Object stores that may be read.
     pub stores: Stores,
-    /// Encoded shards.
+    /// The cache of encoded shards.
     pub cache: ShardCache,
     /// Threads that compute partials.
     pub pool: Arc<rayon::ThreadPool>,
@@ -50,76 +53,85 @@ pub struct Bench {
     pub network: tokio::runtime::Handle,
     /// The partials and broadcasts that other workers may fetch.
     pub exchange: ExchangeEndpoint,
-    /// Threads to read and compute with.
+    /// The number of threads for reading and computing.
     pub threads: usize,
-    /// Computes every partial twice, from an emptied cache and local, and fails if a bit differs.
+    /// Checks determinism by computing every partial a second time from empty per-shard state, and failing if the
+    /// results differ.
     pub paranoid: bool,
-    /// Instruction set of the kernels.
+    /// The SIMD instruction set of the kernels.
     pub level: Level,
-    /// What is counted.
+    /// The worker's metrics.
     pub metrics: Metrics,
 }
 
 impl Bench {
-    /// Bytes of each piece of what is larger.
+    /// Returns the size of the pieces in which large values are transferred. Paranoid mode uses small pieces to
+    /// exercise chunking.
     pub fn piece_bytes(&self) -> usize {
         if self.paranoid { 64 << 10 } else { PIECE_BYTES }
     }
 
-    /// Returns the size of the pieces in which partials are sent. A receiver holds one per sender before it can make it wait.
+    /// Returns the size of the pieces in which partials are sent. A receiver buffers one per sender before it can apply
+    /// backpressure.
     pub(crate) fn upload_bytes(&self) -> usize {
         self.piece_bytes().min(4 << 20)
     }
 }
 
-/// What a worker sends for one step.
+/// The result of one `Compute` command.
 #[derive(Debug, Default)]
 pub struct Answer {
-    /// Partials that cover exactly the shards asked for: complete, aligned blocks, or one integer sum per range. In a
+    /// Partials that cover exactly the requested shards: complete, aligned blocks, or one integer sum per range. In a
     /// reduce-scatter step, these are the digests of `split`.
     pub blocks: Vec<(Range<u32>, Option<Vec<u8>>)>,
     /// The partials of a reduce-scatter step, which stay on this worker.
     pub split: Vec<SplitPartial>,
     /// The number of shards of the stage.
     pub shards: u32,
-    /// Time spent reading and encoding, ns.
+    /// The time spent reading and encoding, in nanoseconds.
     pub read_ns: u64,
-    /// Time spent on partials, ns.
+    /// The time spent computing partials, in nanoseconds.
     pub compute_ns: u64,
-    /// Time spent merging, ns.
+    /// The time spent merging partials, in nanoseconds.
     pub merge_ns: u64,
-    /// Rows of the shards.
+    /// The number of rows processed.
     pub rows: u64,
-    /// Bytes of input read since the last answer.
+    /// The number of input bytes read since the previous result.
     pub bytes_read: u64,
-    /// Time spent fetching chapters and the step's message, ns.
+    /// The time spent fetching broadcast variables and the step input, in nanoseconds.
     pub fetch_ns: u64,
-    /// Memory of the blocks, until they are sent.
+    /// The memory reservation for `blocks`, held until they are sent.
     pub grant: Option<Grant>,
 }
 
-/// A stage that is open.
+/// Executes the commands of one stage.
 pub struct StageRunner {
     bench: Bench,
+    /// The number of shards or tasks, which are the leaves of the reduction tree.
     leaves: u32,
     kind: Kind,
-    /// One step's request at a time: a second one (after a new lease) finds the caches whole.
+    /// Serializes `Compute` commands, so that a second one (after a new lease) finds the per-shard state consistent.
     turn: tokio::sync::Mutex<()>,
 }
 
 enum Kind {
+    /// An iterative algorithm over encoded shards.
     Steps(Arc<Steps>),
+    /// Counts the rows of each load unit.
     Count(Reader),
+    /// Checks whether microsecond precision suffices for some timestamp columns.
     Times { reader: Reader, chunks: Vec<u32> },
+    /// Writes the prepared rows to the job's area, in a single task.
     Materialise { dataset: StageDataset, area: String },
+    /// Transforms each chunk of shards, and writes the rows if there is a destination.
     Write { reader: Reader, rows: CompiledRows, chunks: Vec<u32>, to: Option<Place> },
 }
 
-/// A shard or task and what it gives.
+/// The index of a shard or task, and its result.
 pub(crate) type Leaf<T> = (u32, Option<T>);
 
 impl StageRunner {
-    /// Opens a work document: plans its SQL, compiles its expressions, builds its program.
+    /// Opens a stage specification: plans its SQL, compiles its expressions and builds its algorithm.
     pub(crate) async fn open(work: Work, pages: StagePages, bench: Bench) -> Result<Self, Fault> {
         let bench = Bench { stores: bench.stores.metered(), ..bench };
         bench.cache.settle();
@@ -140,18 +152,18 @@ impl StageRunner {
             }
             Work::Write { dataset, rows, chunks, to } => {
                 let (leaves, now_ns) = (chunks.len().saturating_sub(1) as u32, dataset.now_ns.unwrap_or_default());
-                // Where this process may not write, an order does not help.
+                // The worker applies its own store restrictions, whatever the coordinator requests.
                 let to = to.map(|to| Place::open(&bench.stores, &to)).transpose()?;
                 let reader = Reader::open(pages.attach(dataset)?, bench.stores.clone(), rows.inputs()).await?;
                 let rows = rows.compile(reader.schema(), &create_session(&bench.stores, now_ns))?;
                 (leaves, Kind::Write { reader, rows, chunks, to })
             }
-            Work::Paged { .. } => return Err(Fault::internal("the work document is paged twice")),
+            Work::Paged { .. } => return Err(Fault::internal("the stage specification is paged twice")),
         };
         Ok(Self { bench, leaves, kind, turn: tokio::sync::Mutex::new(()) })
     }
 
-    /// The chapters that a step with `count` of them needs and that are not here.
+    /// Returns the indices of the first `count` broadcast variables that this worker does not have yet.
     pub async fn lacking(&self, count: u32) -> Range<u32> {
         match &self.kind {
             Kind::Steps(steps) => steps.known().await..count,
@@ -173,18 +185,19 @@ impl StageRunner {
         Ok(answer)
     }
 
-    /// Returns the state of a stage of steps, or `None` for a stage of tasks.
+    /// Returns the state of an iterative stage, or `None` for a stage of one-off tasks.
     pub(crate) fn find_steps(&self) -> Option<Arc<Steps>> {
         if let Kind::Steps(steps) = &self.kind { Some(Arc::clone(steps)) } else { None }
     }
 
-    /// Forgets what the stage kept per shard; encoded shards stay for the stages after it.
+    /// Drops the per-shard state. Encoded shards stay in the cache for later stages.
     pub fn close(&self) {
         if let Kind::Steps(steps) = &self.kind {
             steps.forget();
         }
     }
 
+    /// Loads any missing shards, and computes one step of an iterative stage on the thread pool.
     async fn steps(
         self: &Arc<Self>,
         steps: &Arc<Steps>,
@@ -212,21 +225,23 @@ impl StageRunner {
         self.bench.pool.spawn(move || {
             let work = std::panic::AssertUnwindSafe(|| steps.blocks(&bench, leaves, needed, &told, &reading));
             let result = std::panic::catch_unwind(work).unwrap_or_else(|_| {
-                Err(ShardFault { shard: first, fault: retryable("a partial panicked; see the worker's log") })
+                Err(ShardFault { shard: first, fault: retryable("computing a partial panicked; see the worker's log") })
             });
-            // Nobody waits any more when the stage was closed meanwhile.
+            // The receiver is gone if the stage was closed in the meantime.
             let _ = send.send(result);
         });
-        let computed = done.await.map_err(|_| ShardFault { shard: first, fault: retryable("the compute pool is gone") })??;
+        let computed = done.await.map_err(|_| ShardFault { shard: first, fault: retryable("the compute thread pool has shut down") })??;
         (answer.blocks, answer.split, answer.rows) = (computed.blocks, computed.split, computed.rows);
         (answer.compute_ns, answer.merge_ns) = (computed.compute_ns, computed.merge_ns);
         Ok(())
     }
 
-    /// Reads and encodes what the cache lacks of the shards of `ranges`, in pieces cut at load units.
+    /// Reads and encodes the parts of the shards in `ranges` that are not cached. The work is split at load unit (row
+    /// group) boundaries and runs in parallel.
     pub async fn prepare(self: &Arc<Self>, ranges: &[Range<u32>]) -> Result<(), ShardFault> {
         let Kind::Steps(steps) = &self.kind else { return Ok(()) };
         let _turns = self.bench.cache.turns_to_make(&steps.keys, ranges).await;
+        // Group the shards by their missing parts, because each combination needs its own encoder.
         let mut lacks: BTreeMap<Vec<usize>, Vec<u32>> = BTreeMap::new();
         for (shard, lacking) in self.bench.cache.missing(&steps.keys, ranges.iter().cloned().flatten()) {
             lacks.entry(lacking).or_default().push(shard);
@@ -277,6 +292,7 @@ impl StageRunner {
         Ok(())
     }
 
+    /// Runs one-off tasks concurrently, and merges their outputs in task order.
     async fn tasks(self: &Arc<Self>, ranges: &[Range<u32>], answer: &mut Answer) -> Result<(), ShardFault> {
         let began = Instant::now();
         let mut running: FuturesUnordered<_> = FuturesUnordered::new();
@@ -303,10 +319,10 @@ impl StageRunner {
         Ok(())
     }
 
-    /// Runs one task: gives its output as JSON and the rows it went through.
+    /// Runs one task, and returns its output as JSON with statistics about the rows that it processed.
     async fn task(&self, task: u32) -> Result<(String, Made), Fault> {
         match &self.kind {
-            Kind::Steps(_) => Err(Fault::internal("a stage of steps has no tasks")),
+            Kind::Steps(_) => Err(Fault::internal("an iterative stage has no one-off tasks")),
             Kind::Count(reader) => {
                 let rows = reader.count(task).await?;
                 Ok((rows.to_string(), (rows, None)))
@@ -336,7 +352,7 @@ impl StageRunner {
     }
 }
 
-/// Merges leaves, ascending, into the complete blocks of each range.
+/// Merges leaves, which must be in ascending order, into the complete reduction tree blocks of each range.
 pub(crate) fn merged<T>(
     shards: u32,
     ranges: &[Range<u32>],
@@ -356,7 +372,8 @@ pub(crate) fn merged<T>(
     Ok(out)
 }
 
-/// Cuts ascending shard indices into contiguous pieces, about `threads` in all, at load units.
+/// Groups ascending shard indices into about `threads` contiguous ranges, splitting only at gaps and at load unit
+/// boundaries.
 fn pieces(missing: &[u32], boundaries: &[u32], threads: usize) -> Vec<Range<u32>> {
     let target = missing.len().div_ceil(threads.max(1)).max(1);
     let mut out: Vec<Range<u32>> = Vec::new();

@@ -21,7 +21,7 @@ const RESERVE_SHARE: u64 = 20;
 /// The upper limit of that reserve.
 const MAX_RESERVE_BYTES: u64 = 1 << 30;
 
-/// The state files in a worker's spill folder.
+/// The state files in a worker's spill directory.
 pub(crate) struct StateFolder {
     path: PathBuf,
     next_file: AtomicU64,
@@ -29,12 +29,12 @@ pub(crate) struct StateFolder {
 }
 
 impl StateFolder {
-    /// Uses an existing folder that belongs to this process.
+    /// Uses an existing directory that belongs to this process.
     pub(crate) fn new(path: &Path) -> Self {
         Self { path: path.to_owned(), next_file: AtomicU64::new(0), bytes: AtomicU64::new(0) }
     }
 
-    /// Returns the path of the folder.
+    /// Returns the path of the directory.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }

@@ -1,6 +1,8 @@
-//! A stage of steps on one worker: what it keeps per shard and per stage, and how the shards of a step become tree
-//! blocks. Partials of floats are merged leaf by leaf along the tree; those that are sums of integers are added into
-//! one accumulator per thread and range, for a histogram must not be made per shard.
+//! Iterative stages on a worker: the state that persists between steps, and the computation of one step's partials.
+//!
+//! Floating-point partials are merged along the reduction tree, so that the result is reproducible. Integer partials
+//! can be added in any order, so they go into one accumulator per thread and range. That avoids allocating a histogram
+//! for every shard.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -31,43 +33,46 @@ use crate::stage::Bench;
 use crate::sums::{Room, Summed, sums};
 use crate::timing::nanos;
 
-/// What a step is told: its message, how many chapters it goes with, and those that were fetched for it.
+/// The input of a step, with the broadcast variables that were fetched for it.
 #[derive(Debug, Default)]
 pub struct Told {
-    /// The step's message.
+    /// The encoded step input.
     pub message: Bytes,
-    /// How many chapters it goes with.
+    /// The number of broadcast variables that the step uses.
     pub chapters: u32,
-    /// Number of the first fetched chapter.
+    /// The index of the first variable in `fetched`.
     pub first: u32,
-    /// Chapters that the stage lacked.
+    /// The encoded broadcast variables that this worker did not have yet.
     pub fetched: Vec<Bytes>,
-    /// In a reduce-scatter step, tells the program how to split its partials.
+    /// In a reduce-scatter step, tells the algorithm how to split its partials.
     pub routing: Option<Bytes>,
 }
 
-/// Everything that a stage of steps keeps.
+/// The state of an iterative stage.
 pub(crate) struct Steps {
     dataset: StageDataset,
     view: View,
     parts: Vec<Part>,
     pub(crate) keys: Vec<PartKey>,
-    /// The parts without the columns, and their keys.
+    /// The parts other than the feature columns, and their cache keys.
     frame: (Vec<Part>, Vec<PartKey>),
-    /// Keys of the columns.
+    /// The cache keys of the feature columns.
     columns: Vec<PartKey>,
     in_use: InUse,
+    /// The shard indices at which load units start.
     pub(crate) boundaries: Vec<u32>,
     program: Box<dyn Program>,
-    /// Decoded once for all steps. A step that was given up may still read them: whoever adds some waits for it.
+    /// The broadcast variables, decoded once for all steps. An abandoned step may still be reading them, so appending
+    /// waits for the write lock.
     chapters: Arc<RwLock<Kept>>,
     locals: ShardStates,
     pub(crate) owner_caches: OwnerCaches,
-    /// What makes the parts at these positions.
+    /// The encoder for each combination of missing parts, keyed by their positions in `parts`.
     encoders: Mutex<BTreeMap<Vec<usize>, Arc<OnceCell<Encoder>>>>,
 }
 
-/// Chapters and the memory that they take, about: their bytes, as far as it was granted.
+/// Decoded broadcast variables and their memory reservations. The reservations use the encoded sizes, and are skipped
+/// if they do not fit.
 struct Kept {
     chapters: Chapters,
     grants: Vec<Grant>,
@@ -81,7 +86,7 @@ pub(crate) struct Encoder {
     pub(crate) keys: Vec<PartKey>,
 }
 
-/// Blocks of one step, and what they took.
+/// The encoded partials of one step, with its row count and timings.
 pub(crate) struct Computed {
     pub(crate) blocks: Vec<(Range<u32>, Option<Vec<u8>>)>,
     pub(crate) split: Vec<SplitPartial>,
@@ -93,7 +98,7 @@ pub(crate) struct Computed {
 /// Ranges of shards with their partials.
 type Sums = Vec<(Range<u32>, Option<Summed<Partial>>)>;
 
-/// Chapters that nobody changes while a step reads them.
+/// A read lock on the broadcast variables.
 pub(crate) struct Reading(OwnedRwLockReadGuard<Kept>);
 
 impl Reading {
@@ -129,7 +134,7 @@ impl Steps {
         })
     }
 
-    /// What makes the parts at `lacking`; compiled when it is first needed.
+    /// Returns the encoder for the parts at the positions `missing`, compiling it on first use.
     pub(crate) async fn encoder(&self, lacking: &[usize], bench: &Bench) -> Result<Arc<OnceCell<Encoder>>, Fault> {
         let cell = {
             let mut encoders = self.encoders.lock().unwrap_or_else(PoisonError::into_inner);
@@ -147,7 +152,7 @@ impl Steps {
         Ok(cell)
     }
 
-    /// Forgets what was kept per shard.
+    /// Drops the per-shard state and the caches of owned partitions.
     pub(crate) fn forget(&self) {
         self.locals.clear();
         self.owner_caches.clear();
@@ -161,23 +166,23 @@ impl Steps {
         self.dataset.outline().shards()
     }
 
-    /// Returns the chapters that are here, and keeps them from changing.
+    /// Returns a read lock on the broadcast variables.
     pub(crate) async fn lock_chapters(&self) -> Reading {
         Reading(Arc::clone(&self.chapters).read_owned().await)
     }
 
-    /// How many chapters there are.
+    /// Returns the number of cached broadcast variables.
     pub(crate) async fn known(&self) -> u32 {
         self.chapters.read().await.chapters.len() as u32
     }
 
-    /// Decodes the fetched chapters that are new, and gives all to a step.
+    /// Decodes and appends the newly fetched broadcast variables, and returns a read lock on all of them.
     pub(crate) async fn read_chapters(&self, told: &mut Told, cache: &ShardCache) -> Result<Reading, Fault> {
         let fetched = std::mem::take(&mut told.fetched);
         if !fetched.is_empty() {
             let mut kept = self.chapters.write().await;
             for (number, chapter) in (told.first as usize..).zip(fetched) {
-                // Another order may have brought it meanwhile.
+                // Another command may have appended this variable in the meantime.
                 if number == kept.chapters.len() {
                     self.program.append(&mut kept.chapters, &chapter)?;
                     kept.grants.extend(cache.make_room(chapter.len() as u64));
@@ -192,19 +197,20 @@ impl Steps {
         Ok(self.program.active_shards(&told.message)?)
     }
 
-    /// Says that a step is about to read shards.
+    /// Pins shards in the cache for the duration of a step.
     pub(crate) fn needs(&self, ranges: &[Range<u32>]) -> Needed {
         self.in_use.needs(ranges)
     }
 
-    /// A shard from the cache; what was on disk counts as long as the grant lives.
+    /// Assembles a shard from the cache, with its feature columns only if `columns` is true. The returned reservation
+    /// covers the parts that were read from disk.
     fn shard(&self, cache: &ShardCache, index: u32, columns: bool) -> Result<(EncodedShard, Option<Grant>), Fault> {
         let (parts, keys) = if columns { (&self.parts, &self.keys) } else { (&self.frame.0, &self.frame.1) };
-        let found = cache.get(keys, index)?.ok_or_else(|| retryable("the shard left the cache before it was used"))?;
+        let found = cache.get(keys, index)?.ok_or_else(|| retryable("the shard was evicted from the cache before it was used"))?;
         Ok((put_together(index, parts.iter().copied().zip(found.values), self.view.held_out)?, found.grant))
     }
 
-    /// The blocks of the needed shards for a step, encoded.
+    /// Computes and encodes the partials of the pinned shards for one step.
     pub(crate) fn blocks(
         &self,
         bench: &Bench,
@@ -251,7 +257,7 @@ impl Steps {
 
     /// Splits partials for the owners of a reduce-scatter step, and encodes the pieces.
     fn split_partials(&self, partials: Sums, routing: &[u8]) -> Result<Vec<SplitPartial>, Fault> {
-        let exchanger = self.program.exchanger().ok_or_else(|| Fault::internal("the program has no reduce-scatter"))?;
+        let exchanger = self.program.exchanger().ok_or_else(|| Fault::internal("the algorithm does not support reduce-scatter"))?;
         let split = |(shards, sum): (Range<u32>, Option<Summed<Partial>>)| {
             let pieces = sum.map(|sum| exchanger.split_partial(routing, sum.value)).transpose()?.unwrap_or_default();
             let pieces = pieces.into_par_iter().map(|piece| piece.map(|piece| Bytes::from(piece.into_bytes()))).collect();
@@ -260,8 +266,9 @@ impl Steps {
         partials.into_par_iter().map(split).collect()
     }
 
-    /// Drops a third of the caches, chosen by the message's content: what is lost must be made again
-    /// with the same bits. What another step is about to read stays.
+    /// Drops the state and cached parts of about a third of the shards, chosen by a hash of the step input. Paranoid
+    /// mode uses this to check that recomputing them gives identical results. Shards that another step has pinned stay
+    /// cached.
     fn forget_some(&self, message: &[u8]) {
         let salt = canonical::hash_bytes(message);
         let chosen = |shard: u32| canonical::hash_bytes(format!("{salt}{shard}").as_bytes()).as_bytes()[0].is_multiple_of(3);
@@ -272,7 +279,7 @@ impl Steps {
     }
 }
 
-/// One step over some shards.
+/// The execution of one step over some shards.
 struct Round<'a> {
     steps: &'a Steps,
     bench: &'a Bench,
@@ -280,21 +287,21 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// The partials of the ranges, merged along the tree.
+    /// Computes the partials of the ranges and merges them along the reduction tree.
     fn merged(&self, ranges: &[Range<u32>], active: Option<&[u32]>, leaves: u32) -> Result<Merged<Partial>, ShardFault> {
         let room = Room::new(self.bench.cache.budget(), self.step.sum_bytes() as u64);
         let leaf = |shard: u32| self.with(shard, |encoded, local| self.partial(encoded, local));
         merged(ranges, active, leaves, &room, leaf, |a, b| Ok(self.steps.program.merge(a, b)?))
     }
 
-    /// The sum of every range, and the rows of all.
+    /// Returns the sum of the partials of each range, and the total number of rows.
     fn sums(&self, ranges: &[Range<u32>]) -> Result<(Sums, u64), ShardFault> {
         let room = Room::new(self.bench.cache.budget(), self.step.sum_bytes() as u64);
         let add = |shard: u32, sum: &mut Option<Partial>| Ok(self.with(shard, |encoded, local| self.add(encoded, local, sum))?.1);
         sums(ranges, &room, add, |a, b| Ok(self.steps.program.merge(a, b)?))
     }
 
-    /// The shard's partial; in paranoid mode it must come out again from an emptied local.
+    /// Computes a shard's partial. Paranoid mode checks that empty per-shard state gives the same result.
     fn partial(&self, encoded: &EncodedShard, local: &mut Local) -> Result<Option<Partial>, Fault> {
         let partial = self.step.partial(encoded, local);
         if self.bench.paranoid && self.step.partial(encoded, &mut self.steps.program.local()) != partial {
@@ -303,20 +310,21 @@ impl Round<'_> {
         Ok(partial)
     }
 
-    /// Adds the shard to a sum; in paranoid mode alone, twice, and compared with its partial.
+    /// Adds a shard to an accumulator. Paranoid mode also checks that accumulating the shard alone equals its partial.
     fn add(&self, encoded: &EncodedShard, local: &mut Local, sum: &mut Option<Partial>) -> Result<(), Fault> {
         if self.bench.paranoid {
             let partial = self.partial(encoded, local)?;
             let mut alone = None;
             self.step.accumulate(encoded, &mut self.steps.program.local(), &mut alone)?;
             if alone != partial {
-                return Err(Fault::internal(format!("shard {} adds something else than its partial", encoded.index)));
+                return Err(Fault::internal(format!("accumulating shard {} gives a different result than computing its partial", encoded.index)));
             }
         }
         Ok(self.step.accumulate(encoded, local, sum)?)
     }
 
-    /// Calls `with` with a shard, as far as the step reads it, and what is kept for it; gives the shard's rows too.
+    /// Calls `compute` with a shard and its per-shard state, and also returns the shard's row count. The feature
+    /// columns are only loaded if the step reads them.
     fn with<T>(
         &self,
         shard: u32,

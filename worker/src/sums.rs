@@ -1,5 +1,7 @@
-//! Sums of ranges of shards, for partials that may be added in any order: a sum per thread and range, and memory for
-//! each. Where memory is scarce fewer threads add up; one always does.
+//! Parallel accumulation of partials that can be added in any order, with one accumulator per thread and shard range.
+//!
+//! Each accumulator holds a memory reservation. When memory is scarce, fewer threads take part, but always at least
+//! one.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -11,47 +13,48 @@ use sheaf_runtime::memory::{Grant, MemoryBudget};
 
 use crate::error::ShardFault;
 
-/// Memory for sums.
+/// Reserves memory for accumulators, and thereby limits the number of threads that take part in a step.
 pub(crate) struct Room<'a> {
     budget: &'a MemoryBudget,
-    /// Bytes of a sum, about.
+    /// The approximate size of one accumulator, in bytes.
     bytes: u64,
-    /// Whether a thread adds up.
+    /// Whether a thread has been admitted.
     entered: AtomicBool,
 }
 
 impl<'a> Room<'a> {
-    /// Memory of a budget for sums of so many bytes.
+    /// Creates an allocator for accumulators of `bytes` bytes each.
     pub fn new(budget: &'a MemoryBudget, bytes: u64) -> Self {
         Self { budget, bytes, entered: AtomicBool::new(false) }
     }
 
-    /// Memory for the first sum of a thread. One thread gets it whatever there is, others only where it fits.
+    /// Reserves memory for a thread's first accumulator. This always succeeds for the first thread, and for the others
+    /// only if it fits.
     pub fn enter(&self) -> Option<Grant> {
         let first = !self.entered.swap(true, Ordering::Relaxed);
         if first || self.bytes == 0 { Some(self.next()) } else { self.budget.try_work(self.bytes) }
     }
 
-    /// Memory for a sum that must be.
+    /// Reserves memory for an accumulator, even if that exceeds the budget.
     pub fn next(&self) -> Grant {
         self.budget.take(self.bytes)
     }
 }
 
-/// A sum and its memory, given back when it is dropped.
+/// A partial with its memory reservation, which is released on drop.
 pub(crate) struct Summed<T> {
-    /// The sum.
+    /// The partial.
     pub value: T,
     room: Grant,
 }
 
 impl<T> Summed<T> {
-    /// A sum that has its memory.
+    /// Attaches a reservation to a partial.
     pub fn new(value: T, room: Grant) -> Self {
         Self { value, room }
     }
 
-    /// Both sums in one, in the memory of the left one.
+    /// Merges two partials, keeping the reservation of `self` and releasing that of `right`.
     pub fn with(self, right: Self, merge: impl Fn(T, T) -> Result<T, Fault>) -> Result<Self, Fault> {
         let value = merge(self.value, right.value)?;
         drop(right.room);
@@ -69,8 +72,10 @@ struct Own<T> {
 /// Ranges of shards with their sums.
 type Sums<T> = Vec<(Range<u32>, Option<Summed<T>>)>;
 
-/// The sum of every range, and the rows of all. Threads take shard after shard and add them up with `add`, which gives the
-/// rows of the shard; they put their sums together with `merge` where a range ends.
+/// Returns the sum of each range, and the total number of rows.
+///
+/// Each thread repeatedly takes the next shard and adds it to its accumulator with `add`, which returns the shard's row
+/// count. When a thread moves on to another range, it combines its accumulator with that range's total using `merge`.
 pub(crate) fn sums<T: Send>(
     ranges: &[Range<u32>],
     room: &Room<'_>,
@@ -100,7 +105,8 @@ pub(crate) fn sums<T: Send>(
     Ok((ranges.iter().cloned().zip(sums).collect(), rows.into_inner()))
 }
 
-/// Adds a thread's sum to that of the range. What is there already is taken out and added without the lock.
+/// Adds a thread's accumulator to the total of its range. An existing total is taken out and merged without holding the
+/// lock.
 fn deposit<T>(
     slots: &[Mutex<Option<Summed<T>>>],
     own: Own<T>,
@@ -129,15 +135,15 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    /// Adds up shards 3 to 90 on eight threads, in a budget for so many sums; gives the most sums that were under way
-    /// in `add` together.
+    /// Sums the shards `3..90` on eight threads, with a budget for `sums_that_fit` accumulators. Returns the peak
+    /// number of concurrent calls to `add`.
     fn check(sums_that_fit: u64, bytes: u64) -> usize {
         let pool = rayon::ThreadPoolBuilder::new().num_threads(8).build().unwrap();
         let budget = MemoryBudget::new(sums_that_fit * bytes.max(1));
         let (now, most, gate) = (AtomicUsize::new(0), AtomicUsize::new(0), Mutex::new(()));
         let add = |shard: u32, sum: &mut Option<u64>| {
             most.fetch_max(now.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
-            // Threads queue here, so that all that are let in meet.
+            // Make the admitted threads contend, so that their calls overlap.
             drop(gate.lock().unwrap());
             std::thread::yield_now();
             *sum = Some(sum.unwrap_or(0) + u64::from(shard));
@@ -151,7 +157,7 @@ mod tests {
         for (range, sum) in &found {
             assert_eq!(sum.as_ref().unwrap().value, range.clone().map(u64::from).sum::<u64>());
         }
-        // What is left waits to be sent, and holds its memory until then.
+        // The results hold their reservations until they are dropped.
         assert_eq!(budget.used(), ranges.len() as u64 * bytes);
         drop(found);
         assert_eq!(budget.used(), 0);
@@ -161,10 +167,10 @@ mod tests {
     #[test]
     fn sums_hold_their_memory_and_threads_wait_for_none() {
         assert!(check(1_000, 1 << 20) <= 8);
-        assert_eq!(check(1, 1 << 20), 1, "where one sum fits, one thread adds up");
+        assert_eq!(check(1, 1 << 20), 1, "only one thread runs if only one accumulator fits");
         assert!(check(3, 1 << 20) <= 3);
-        assert!(check(0, 1 << 20) <= 1, "and one goes on whatever there is");
-        // Small sums are not counted.
+        assert!(check(0, 1 << 20) <= 1, "one thread runs even without a budget");
+        // Small accumulators have the size 0 and are not limited.
         assert!(check(0, 0) <= 8);
     }
 }

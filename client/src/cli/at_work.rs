@@ -1,4 +1,4 @@
-//! Arguments of `sheaf serve`, `sheaf monitor` and `sheaf store`.
+//! Arguments of the commands for models in production: `sheaf serve`, `sheaf monitor` and `sheaf store`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,13 +12,14 @@ use sheaf_runtime::webhook::{Webhook, WebhookFormat};
 use super::{EmbeddedArgs, Format, RootArgs, StoreArgs, Switch, duration, pair};
 use crate::failure::Failure;
 
-/// Where alerts go.
+/// Alert webhook settings.
 #[derive(Debug, Args)]
 pub struct AlertArgs {
-    /// Webhook that is told of broken limits, as JSON: https, or http on this machine
+    /// Webhook URL that receives a JSON alert when a monitoring threshold is violated; must be https, or http on
+    /// loopback
     #[arg(long, env = "SHEAF_ALERTS", hide_env_values = true, value_name = "URL")]
     pub alerts: Option<String>,
-    /// Request body that the webhook expects
+    /// Payload format that the webhook expects
     #[arg(long, env = "SHEAF_ALERTS_FORMAT", value_enum, default_value = "json", value_name = "FORMAT")]
     pub alerts_format: AlertFormat,
     /// Authorization header for the webhook, such as "Bearer TOKEN"; prefer the environment variable
@@ -29,16 +30,18 @@ pub struct AlertArgs {
 /// The values of `--alerts-format`.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum AlertFormat {
-    /// All fields of the alert; suits Slack
+    /// All fields of the alert; works with Slack
     Json,
-    /// Only the field `text`; suits Google Chat
+    /// Only the field `text`; works with Google Chat
     Text,
     /// A list for Alertmanager's /api/v2/alerts
     Alertmanager,
 }
 
 impl AlertArgs {
-    /// The webhook. It is checked here, where no message repeats it.
+    /// Returns the configured webhook, if any.
+    ///
+    /// The URL is validated here instead of by clap, whose error messages would print it. It may contain a secret.
     pub fn webhook(&self) -> Result<Option<Webhook>, Failure> {
         let format = match self.alerts_format {
             AlertFormat::Json => WebhookFormat::Json,
@@ -55,110 +58,112 @@ impl AlertArgs {
     }
 }
 
-/// `sheaf serve`.
+/// Arguments of `sheaf serve`.
 #[derive(Debug, Args)]
 pub struct ServeArgs {
-    /// NAME@ALIAS or NAME@latest, which are followed, NAME@VERSION or a job id; the first one answers /invocations
+    /// Models to serve: NAME@VERSION, NAME@ALIAS, NAME@latest or a job ID. Aliases and `latest` are reloaded when they
+    /// change. The first model serves /invocations
     #[arg(required = true)]
     pub models: Vec<String>,
-    /// Where to listen; anywhere but on loopback it needs TLS and tokens
+    /// Address to listen on; a non-loopback address requires TLS and --token-file
     #[arg(long, default_value = "127.0.0.1:8080", value_name = "ADDR:PORT")]
     pub listen: SocketAddr,
-    /// Certificate (PEM) of any authority; read again when it changes
+    /// TLS certificate (PEM) from any certificate authority; reloaded when the file changes
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     pub tls_cert: Option<PathBuf>,
-    /// Its key
+    /// Private key of the TLS certificate
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     pub tls_key: Option<PathBuf>,
-    /// Tokens that callers may show as `Authorization: Bearer`, one a line; read again when it changes
+    /// File of accepted bearer tokens (`Authorization: Bearer`), one per line; reloaded when it changes
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Largest body of a request
+    /// Maximum size of a request body
     #[arg(long, default_value = "32MiB", value_parser = parse_size, value_name = "SIZE")]
     pub max_body: u64,
-    /// Requests to be scored in a second; more are answered with 429 [default: no limit]
+    /// Rate limit in scoring requests per second; excess requests get HTTP 429 [default: no limit]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
     pub max_rate: Option<u32>,
-    /// Threads that score [default: this machine's]
+    /// Number of scoring threads [default: all cores]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub threads: Option<u16>,
-    /// Time between two looks at where the aliases point
+    /// Interval at which to check whether an alias points to another version
     #[arg(long, default_value = "1s", value_parser = duration, value_name = "TIME")]
     pub follow_every: Duration,
-    /// Whether rows are compared with those of training [default: on for a model whose job has `monitor`]
+    /// Monitors requests for drift from the training data [default: on if the model's job has a `monitor` section]
     #[arg(long, value_enum, hide_possible_values = true, value_name = "on|off")]
     pub monitor: Option<Switch>,
-    /// Time whose rows are judged together
+    /// Length of a monitoring window; the rows of one window are checked together
     #[arg(long, default_value = "1h", value_parser = duration, value_name = "TIME")]
     pub monitor_every: Duration,
-    /// Writes HOST:PORT here once it listens
+    /// Writes HOST:PORT to this file once the server is listening
     #[arg(long, value_name = "FILE")]
     pub address_file: Option<PathBuf>,
-    /// Where alerts go.
+    /// Alert webhook.
     #[command(flatten)]
     pub alerts: AlertArgs,
-    /// The store.
+    /// Store location.
     #[command(flatten)]
     pub store: StoreArgs,
 }
 
-/// `sheaf monitor`.
+/// Arguments of `sheaf monitor`.
 #[derive(Debug, Args)]
 pub struct MonitorArgs {
-    /// NAME@VERSION, NAME@ALIAS, NAME@latest or a job id
+    /// Model: NAME@VERSION, NAME@ALIAS, NAME@latest or a job ID
     pub model: String,
-    /// Replaces a table of the model; its own `prepare` runs again
+    /// New data for one of the model's input tables; the model's `prepare` SQL is applied to it
     #[arg(long, value_name = "NAME=PATH", value_parser = pair, required_unless_present = "history")]
     pub table: Vec<(String, String)>,
-    /// Labels that came later: a table with the key's columns and the target
+    /// Delayed labels: a table with the key columns and the target column
     #[arg(long, value_name = "PATH")]
     pub labels: Option<String>,
-    /// Changes a parameter of the model's job
+    /// Overrides a parameter of the model's job
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     pub set: Vec<(String, String)>,
-    /// Looks at no rows, and shows the last N observations; of all versions where the model is a name alone
+    /// Shows the last N monitoring results instead of checking new data; covers all versions if MODEL is a bare name
     #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "30", conflicts_with_all = ["table", "labels", "set"])]
     pub history: Option<u64>,
-    /// Writes what was seen, with its history, as one HTML page, too
+    /// Also writes an HTML report of the results and their history to this file
     #[arg(long, value_name = "FILE")]
     pub report: Option<PathBuf>,
-    /// Where alerts go.
+    /// Alert webhook.
     #[command(flatten)]
     pub alerts: AlertArgs,
-    /// What may be read.
+    /// Additional allowed locations.
     #[command(flatten)]
     pub roots: RootArgs,
-    /// The cluster.
+    /// Embedded cluster settings.
     #[command(flatten)]
     pub embedded: EmbeddedArgs,
 }
 
-/// `sheaf store`.
+/// Subcommands of `sheaf store`.
 #[derive(Debug, Subcommand)]
 pub enum StoreCommand {
-    /// Removes what no job and no model needs; jobs, versions and observations only as it is told
+    /// Deletes files that no job or model references. Jobs, model versions and monitoring results are deleted only on
+    /// request
     #[command(
-        after_help = "It may run beside jobs and servers.\n\nExamples:\n  sheaf store clean\n  sheaf store clean --keep-jobs 30d --keep-versions 10 --dry-run"
+        after_help = "It is safe to run while jobs and servers are running.\n\nExamples:\n  sheaf store clean\n  sheaf store clean --keep-jobs 30d --keep-versions 10 --dry-run"
     )]
     Clean(CleanArgs),
 }
 
-/// What a store keeps.
+/// Retention policy of a store.
 #[derive(Debug, Args)]
 pub struct KeepArgs {
-    /// Removes jobs that ended longer ago, with their logs, results and unpublished models
+    /// Deletes jobs that ended longer ago than this, with their logs, results and unpublished models
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub keep_jobs: Option<Duration>,
-    /// Removes all but the newest N versions of each model; those with an alias stay, and those that a rollback leads to
+    /// Keeps only the newest N versions of each model, plus versions that have an alias or are rollback targets
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
     pub keep_versions: Option<u32>,
-    /// Removes older observations of models at work
+    /// Deletes monitoring results older than this
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub keep_observations: Option<Duration>,
 }
 
 impl KeepArgs {
-    /// What they come to, if one is given.
+    /// Returns the retention policy, or `None` if no `--keep-*` flag is given.
     pub fn retention(&self) -> Option<Retention> {
         let (jobs, versions, observations) =
             (self.keep_jobs, self.keep_versions.map(|most| most as usize), self.keep_observations);
@@ -171,22 +176,24 @@ impl KeepArgs {
     }
 }
 
-/// `sheaf store clean`.
+/// Arguments of `sheaf store clean`.
 #[derive(Debug, Args)]
 pub struct CleanArgs {
-    /// What stays.
+    /// Retention policy.
     #[command(flatten)]
     pub keep: KeepArgs,
-    /// Younger documents stay: it must be longer than a submit or an import takes, and than clocks differ
+    /// Keeps files newer than this. Must exceed the duration of a submit or an import, and the clock skew between
+    /// machines
     #[arg(long, default_value = "1h", value_parser = duration, value_name = "TIME")]
     pub min_age: Duration,
-    /// Removes a job that seems to run and never will again: its process was killed, or its coordinator is gone for good
+    /// Deletes a job that is recorded as running but will never resume, because its process was killed or its
+    /// coordinator is gone
     #[arg(long, value_name = "JOB")]
     pub abandoned: Vec<String>,
-    /// Only says what would go
+    /// Reports what would be deleted without deleting anything
     #[arg(long)]
     pub dry_run: bool,
-    /// The store.
+    /// Store location.
     #[command(flatten)]
     pub store: StoreArgs,
     /// Output format

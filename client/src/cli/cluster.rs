@@ -1,4 +1,5 @@
-//! What can be typed about a cluster: its coordinator, its workers, and where it is.
+//! Arguments of the cluster commands (`coordinator`, `worker`, `cluster`, `context`) and connection flags shared by
+//! clients.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -31,80 +32,80 @@ impl From<ReduceScatterArg> for ReduceScatterMode {
     }
 }
 
-/// Which cluster a command talks to.
+/// Flags that select the cluster to connect to.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Cluster")]
 pub struct ConnectArgs {
-    /// Coordinator [env: SHEAF_ADDR] [default: that of the context]
+    /// Coordinator address [env: SHEAF_ADDR] [default: from the context]
     #[arg(long, value_name = "HOST:PORT")]
     pub addr: Option<String>,
-    /// Context to use, see `sheaf context list` [env: SHEAF_CONTEXT] [default: the current one]
+    /// Context to use, see `sheaf context list` [env: SHEAF_CONTEXT] [default: the current context]
     #[arg(long, value_name = "NAME")]
     pub context: Option<String>,
-    /// The proofs.
+    /// Credentials.
     #[command(flatten)]
     pub proof: ProofArgs,
 }
 
-/// What every question to a cluster takes: how the answer is printed, and whom to ask.
+/// Flags shared by commands that send a request to a cluster: the output format and the connection.
 #[derive(Debug, Args)]
 pub struct AskArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value = "table")]
     pub output: Format,
-    /// The cluster.
+    /// Cluster connection.
     #[command(flatten)]
     pub connect: ConnectArgs,
 }
 
-/// By what a program proves who it is.
+/// Credentials for a cluster: a shared secret or TLS certificates.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ProofArgs {
-    /// File with the secret of a cluster on loopback [env: SHEAF_SECRET_FILE, or the secret itself in SHEAF_SECRET]
+    /// File with the shared secret of a loopback cluster [env: SHEAF_SECRET_FILE, or the secret itself in SHEAF_SECRET]
     #[arg(long, value_name = "FILE", conflicts_with_all = ["tls_ca", "tls_cert", "tls_key"])]
     pub secret_file: Option<PathBuf>,
-    /// The certificates.
+    /// TLS certificates.
     #[command(flatten)]
     pub tls: TlsArgs,
 }
 
-/// Certificates; all three or none.
+/// Files for mutual TLS. Either all three flags are given or none.
 #[derive(Debug, Clone, Default, Args)]
 pub struct TlsArgs {
-    /// Certificate of the cluster's authority [env: SHEAF_TLS_CA]
+    /// Certificate of the cluster's certificate authority (CA) [env: SHEAF_TLS_CA]
     #[arg(long, value_name = "FILE", requires_all = ["tls_cert", "tls_key"])]
     pub tls_ca: Option<PathBuf>,
-    /// Own certificate [env: SHEAF_TLS_CERT]
+    /// TLS certificate of this process [env: SHEAF_TLS_CERT]
     #[arg(long, value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
     pub tls_cert: Option<PathBuf>,
-    /// Own key; only its owner may read it [env: SHEAF_TLS_KEY]
+    /// Private key of the TLS certificate; the file must be readable only by its owner [env: SHEAF_TLS_KEY]
     #[arg(long, value_name = "FILE", requires_all = ["tls_ca", "tls_cert"])]
     pub tls_key: Option<PathBuf>,
 }
 
-/// `sheaf coordinator`.
+/// Arguments of `sheaf coordinator`.
 #[derive(Debug, Args)]
 pub struct CoordinatorArgs {
-    /// Where it listens; port 0 takes a free one. Addresses other than loopback need TLS
+    /// Address to listen on; port 0 picks a free port. A non-loopback address requires TLS
     #[arg(long, default_value = "127.0.0.1:7433", value_name = "ADDR:PORT")]
     pub listen: SocketAddr,
-    /// Folder of the durable log; made if it is not there
+    /// State directory, which holds the Raft log; created if it does not exist
     #[arg(long, value_name = "DIR")]
     pub state: PathBuf,
-    /// Folder or URL of the store: registry, artifacts, job areas
+    /// Directory or URL of the store, which holds the model registry, artifacts and job data
     #[arg(long, env = "SHEAF_STORE", value_name = "LOCATION")]
     pub store: String,
-    /// Folder or prefix of an object store (s3://, gs://, az://, https://) that jobs may read and write; can be given several times
+    /// Directory or object store prefix (s3://, gs://, az://, https://) that jobs may read and write; can be repeated
     #[arg(long, value_name = "LOCATION")]
     pub allow: Vec<String>,
-    /// Jobs that run at the same time
+    /// Maximum number of concurrently running jobs
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1000), value_name = "N")]
     pub running_jobs: u32,
-    /// Silence after which a worker is lost
+    /// Heartbeat timeout after which a worker is considered lost
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub worker_timeout: Duration,
-    /// Help for late workers: others compute what they owe as well, and slow ones get less to do. Off: every worker keeps
-    /// its full share, and a step waits for the slowest
+    /// Speculative execution: rerun a slow worker's shards on idle workers, and assign it fewer shards in later steps.
+    /// When off, each step waits for the slowest worker
     #[arg(long, value_enum, default_value_t = Switch::On, hide_possible_values = true, value_name = "on|off")]
     pub speculation: Switch,
     /// When workers merge large partial results and relay large messages among themselves. auto: on four or more workers,
@@ -112,135 +113,138 @@ pub struct CoordinatorArgs {
     /// The model is the same in every mode
     #[arg(long, value_enum, default_value_t = ReduceScatterArg::Auto, hide_possible_values = true, value_name = "auto|always|never")]
     pub reduce_scatter: ReduceScatterArg,
-    /// Time between checkpoints: what a lost coordinator costs at most, or one step if that takes longer
+    /// Checkpoint interval. A coordinator crash loses at most this much training time, or one step if that takes longer
     #[arg(long, default_value = "5s", value_parser = duration, value_name = "TIME")]
     pub checkpoint_every: Duration,
-    /// Share of a namespace in the running jobs, relative to others (1 unless given); can be given several times
+    /// Fair-share scheduling weight of a namespace, relative to others (1 if not set); can be repeated
     #[arg(long, value_name = "NAMESPACE=WEIGHT", value_parser = weight)]
     pub namespace_weight: Vec<(String, u32)>,
-    /// Jobs of a namespace that run at the same time; can be given several times
+    /// Maximum number of concurrently running jobs in a namespace; can be repeated
     #[arg(long, value_name = "NAMESPACE=N", value_parser = limit)]
     pub namespace_limit: Vec<(String, usize)>,
-    /// Writes HOST:PORT here once it listens
+    /// Writes HOST:PORT to this file once the coordinator is listening
     #[arg(long, value_name = "FILE")]
     pub address_file: Option<PathBuf>,
-    /// Shows metrics, liveness and readiness here; loopback only
+    /// Address of the admin endpoint (Prometheus metrics, liveness and readiness); loopback only
     #[arg(long, value_name = "ADDR:PORT")]
     pub admin: Option<SocketAddr>,
-    /// Writes the HOST:PORT of `--admin` here once it listens
+    /// Writes the HOST:PORT of `--admin` to this file once it is listening
     #[arg(long, value_name = "FILE", requires = "admin")]
     pub admin_file: Option<PathBuf>,
-    /// The certificates.
+    /// TLS certificates.
     #[command(flatten)]
     pub tls: TlsArgs,
-    /// Folder of the authority with its key, see `sheaf pki init`: workers with a join token get certificates here
+    /// Directory of the certificate authority and its key, see `sheaf pki init`; used to issue certificates to workers
+    /// that have a join token
     #[arg(long, value_name = "DIR", requires = "tls_ca")]
     pub pki: Option<PathBuf>,
-    /// Time between two looks for new files of triggers, and for observations of models
+    /// Polling interval for file triggers and new monitoring results
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub poll_every: Duration,
-    /// Where alerts go.
+    /// Alert webhook.
     #[command(flatten)]
     pub alerts: super::AlertArgs,
-    /// What the store keeps.
-    #[command(flatten, next_help_heading = "With one of these the store is cleaned every hour")]
+    /// Retention policy.
+    #[command(flatten, next_help_heading = "Retention (any of these enables hourly cleanup of the store)")]
     pub keep: super::KeepArgs,
 }
 
-/// `sheaf worker`.
+/// Arguments of `sheaf worker`.
 #[derive(Debug, Args)]
 pub struct WorkerArgs {
-    /// Coordinator
+    /// Address of the coordinator to join
     #[arg(long, value_name = "HOST:PORT")]
     pub join: String,
-    /// Threads [default: all cores]
+    /// Number of threads [default: all cores]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub threads: Option<u32>,
-    /// Memory of the process, such as 512MiB; data that does not fit is spilled to disk. Set it if several workers share a
-    /// machine [default: 70% of the machine or cgroup]
+    /// Memory limit of the process, such as 512MiB; data that does not fit is spilled to disk. Set it if several
+    /// workers share a machine [default: 70% of the machine or cgroup]
     #[arg(long, value_parser = parse_size, value_name = "SIZE")]
     pub memory: Option<u64>,
-    /// Folder for spilled shards [default: TMPDIR, else /tmp, or /var/tmp where /tmp is in memory]
+    /// Directory for spill files [default: TMPDIR, else /tmp, or /var/tmp if /tmp is a tmpfs]
     #[arg(long, value_name = "DIR")]
     pub spill: Option<PathBuf>,
-    /// What people call it [default: the machine's name]
+    /// Display name of the worker [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// Folder or prefix of an object store that it may read and write; can be given several times [default on the coordinator's
-    /// own machine, without TLS: what the coordinator allows]
+    /// Directory or object store prefix that the worker may read and write; can be repeated [default on the
+    /// coordinator's machine, without TLS: the locations that the coordinator allows]
     #[arg(long, value_name = "LOCATION")]
     pub allow: Vec<String>,
-    /// Ends after this time without a coordinator [default: tries for ever]
+    /// Exits if the coordinator is unreachable for this long [default: retry forever]
     #[arg(long = "reconnect-timeout", alias = "give-up-after", value_name = "TIME", value_parser = duration)]
     pub give_up_after: Option<Duration>,
-    /// Time to finish what is under way when asked to leave; then it is handed back
+    /// Time allowed to finish running work when draining; unfinished work is then reassigned
     #[arg(long, default_value = "25s", value_name = "TIME", value_parser = duration)]
     pub drain_timeout: Duration,
-    /// Shows metrics, liveness and readiness here; loopback only
+    /// Address of the admin endpoint (Prometheus metrics, liveness and readiness); loopback only
     #[arg(long, value_name = "ADDR:PORT")]
     pub admin: Option<SocketAddr>,
-    /// Serves rows of queries to other workers here [default: a free port; on loopback unless there is TLS]
+    /// Address on which to serve shuffle data to other workers [default: a free port; on loopback unless TLS is
+    /// enabled]
     #[arg(long, value_name = "ADDR:PORT")]
     pub listen: Option<SocketAddr>,
-    /// Host by which other workers reach this one [default: the address on the way to the coordinator]
+    /// Host name or IP address at which other workers reach this one [default: the local address used to reach the
+    /// coordinator]
     #[arg(long, value_name = "HOST")]
     pub advertise: Option<String>,
-    /// File with a join token, see `sheaf pki token`: the worker gets a certificate for it and renews it by itself
+    /// File with a join token, see `sheaf pki token`; the worker exchanges it for a certificate, which it renews
+    /// automatically
     #[arg(long, value_name = "FILE", requires = "state", conflicts_with_all = ["secret_file", "tls_ca", "tls_cert", "tls_key"])]
     pub token_file: Option<PathBuf>,
-    /// Folder for the key and certificate that a token gave; made if it is not there
+    /// Directory for the key and certificate obtained with the join token; created if it does not exist
     #[arg(long, value_name = "DIR", requires = "token_file")]
     pub state: Option<PathBuf>,
-    /// The proofs.
+    /// Credentials.
     #[command(flatten)]
     pub proof: ProofArgs,
-    /// Ends with this process, which must be the one that started it
+    /// Exits when this process exits; it must be the worker's parent
     #[arg(long, hide = true, value_name = "PID")]
     pub parent: Option<u32>,
-    /// Computes every partial twice and drops caches at random
+    /// Determinism check: computes every partial result twice and evicts caches at random
     #[arg(long, hide = true)]
     pub paranoid: bool,
-    /// Kernel level
+    /// SIMD instruction set to use
     #[arg(long, hide = true)]
     pub kernel_level: Option<String>,
 }
 
-/// `sheaf cluster`.
+/// Subcommands of `sheaf cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Runs a cluster on this machine until it is interrupted: a coordinator and worker processes
+    /// Runs a local cluster (a coordinator and worker processes) until it is interrupted
     #[command(
-        after_help = "Examples:\n  sheaf cluster start --workers 4 --allow data/\n  sheaf submit job.yaml --watch          in another terminal\n\nIt is saved as the context `local`, so that commands of the same user find it. Its jobs are forgotten when it\nends; models and what jobs wrote stay. One that keeps its jobs is started by `sheaf coordinator` and `sheaf worker`."
+        after_help = "Examples:\n  sheaf cluster start --workers 4 --allow data/\n  sheaf submit job.yaml --watch          in another terminal\n\nThe cluster is saved as the context `local`, so that the same user's commands find it. Its job list is lost when it\nstops; models and job outputs remain. For a persistent cluster, use `sheaf coordinator` and `sheaf worker`."
     )]
     Start(StartArgs),
-    /// Shows the coordinator and its workers
+    /// Shows the status of the coordinator and its workers
     #[command(after_help = "Examples:\n  sheaf cluster status\n  sheaf cluster status -o json")]
     Status(StatusArgs),
-    /// Asks a worker to leave: it takes nothing new, finishes what it owes and ends
+    /// Drains a worker: it accepts no new work, finishes its assigned shards and exits
     #[command(after_help = "Examples:\n  sheaf cluster drain 3\n  sheaf cluster drain node-7 --wait --timeout 5m")]
     Drain(DrainArgs),
 }
 
-/// `sheaf cluster start`.
+/// Arguments of `sheaf cluster start`.
 #[derive(Debug, Args)]
 pub struct StartArgs {
-    /// Worker processes
+    /// Number of worker processes
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub workers: u32,
-    /// Folder or prefix of an object store that jobs may read and write; can be given several times [default: the current
-    /// folder]
+    /// Directory or object store prefix that jobs may read and write; can be repeated [default: the current directory]
     #[arg(long, value_name = "LOCATION")]
     pub allow: Vec<String>,
-    /// Saves no context: only who is told the secret, which `-o json` prints, can talk to it
+    /// Does not save a context; clients then need the secret, which `-o json` prints
     #[arg(long)]
     pub no_context: bool,
-    /// Ends when its standard input ends, too: for programs that start it and may die
+    /// Also stops when standard input is closed, so that the cluster does not outlive the program that started it
     #[arg(long)]
     pub until_eof: bool,
-    /// The workers.
+    /// Worker settings.
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// The store.
+    /// Store location.
     #[command(flatten)]
     pub store: StoreArgs,
     /// Output format
@@ -248,31 +252,31 @@ pub struct StartArgs {
     pub output: Format,
 }
 
-/// `sheaf cluster status`.
+/// Arguments of `sheaf cluster status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// Whom it asks.
+    /// Output format and cluster connection.
     #[command(flatten)]
     pub ask: AskArgs,
 }
 
-/// `sheaf cluster drain`.
+/// Arguments of `sheaf cluster drain`.
 #[derive(Debug, Args)]
 pub struct DrainArgs {
-    /// Number or name of the worker
+    /// ID or name of the worker
     pub worker: String,
-    /// Waits until it is gone
+    /// Waits until the worker has left the cluster
     #[arg(long)]
     pub wait: bool,
-    /// Waits no longer than this, such as 5m; then exits with 7
+    /// Maximum time to wait, such as 5m; exits with code 7 when it expires
     #[arg(long, value_name = "TIME", value_parser = duration, requires = "wait")]
     pub timeout: Option<Duration>,
-    /// Whom it asks.
+    /// Output format and cluster connection.
     #[command(flatten)]
     pub ask: AskArgs,
 }
 
-/// `sheaf context`.
+/// Subcommands of `sheaf context`.
 #[derive(Debug, Subcommand)]
 pub enum ContextCommand {
     /// Lists all contexts
@@ -282,13 +286,13 @@ pub enum ContextCommand {
         #[arg(short, long, value_enum, default_value = "table")]
         output: Format,
     },
-    /// Makes a context the current one
+    /// Sets the current context
     #[command(after_help = "Example:\n  sheaf context use prod")]
     Use {
-        /// Name
+        /// Name of the context
         name: String,
     },
-    /// Adds a context, or replaces one
+    /// Adds a context, or replaces the one with the same name
     #[command(
         after_help = "Examples:\n  sheaf context add prod --addr 10.0.0.5:7433 --tls-ca ca.pem --tls-cert me.pem --tls-key me.key --namespace team-a\n  sheaf context add box --addr 127.0.0.1:7433 --secret-file secret.txt"
     )]
@@ -296,23 +300,23 @@ pub enum ContextCommand {
     /// Removes a context
     #[command(after_help = "Example:\n  sheaf context remove old")]
     Remove {
-        /// Name
+        /// Name of the context
         name: String,
     },
 }
 
-/// `sheaf context add`.
+/// Arguments of `sheaf context add`.
 #[derive(Debug, Args)]
 pub struct ContextAddArgs {
-    /// Name
+    /// Name of the context
     pub name: String,
-    /// Coordinator
+    /// Coordinator address
     #[arg(long, value_name = "HOST:PORT")]
     pub addr: String,
-    /// Namespace of jobs that name none
+    /// Default namespace for jobs
     #[arg(long, value_name = "NAMESPACE")]
     pub namespace: Option<String>,
-    /// The proofs.
+    /// Credentials.
     #[command(flatten)]
     pub proof: ProofArgs,
 }
@@ -321,7 +325,7 @@ fn limit(text: &str) -> Result<(String, usize), String> {
     let (namespace, jobs) = pair(text)?;
     match jobs.parse() {
         Ok(jobs @ 1..=1000) => Ok((namespace, jobs)),
-        _ => Err(format!("`{jobs}` is no number of jobs: a whole number from 1 to 1000")),
+        _ => Err(format!("invalid number of jobs `{jobs}`: expected an integer from 1 to 1000")),
     }
 }
 
@@ -329,6 +333,6 @@ fn weight(text: &str) -> Result<(String, u32), String> {
     let (namespace, weight) = pair(text)?;
     match weight.parse() {
         Ok(weight @ 1..=1_000_000) => Ok((namespace, weight)),
-        _ => Err(format!("`{weight}` is no weight: a whole number from 1 to 1000000")),
+        _ => Err(format!("invalid weight `{weight}`: expected an integer from 1 to 1000000")),
     }
 }

@@ -1,4 +1,4 @@
-//! Arguments of `sheaf models`.
+//! Arguments of `sheaf models`, the model registry commands.
 
 use std::path::PathBuf;
 
@@ -6,137 +6,137 @@ use clap::{Args, Subcommand};
 
 use super::{EmbeddedArgs, Format, RootArgs, StoreArgs, pair};
 
-/// `sheaf models`.
+/// Subcommands of `sheaf models`.
 #[derive(Debug, Subcommand)]
 pub enum ModelsCommand {
     /// Lists all models
     #[command(after_help = "Example:\n  sheaf models list -o json")]
     List(ListArgs),
-    /// Shows one model: metrics, coefficients, how it came to be
+    /// Shows a model's metrics, coefficients and lineage
     #[command(after_help = "Examples:\n  sheaf models show card-fraud@latest\n  sheaf models show card-fraud@3 -o json")]
     Show(ShowArgs),
-    /// Writes a model as a file that other runtimes read
+    /// Exports a model as ONNX, or as a file for another Sheaf registry
     #[command(
-        after_help = "The input is one table of features; `sheaf.features` in the file's metadata names its columns, and the codes of categories.\n\nExample:\n  sheaf models export card-fraud@latest --format onnx --out model.onnx"
+        after_help = "An ONNX model takes one feature matrix as input. `sheaf.features` in its metadata lists the columns and category codes.\n\nExample:\n  sheaf models export card-fraud@latest --format onnx --out model.onnx"
     )]
     Export(ExportArgs),
-    /// Takes in a model that XGBoost, LightGBM or scikit-learn (as ONNX) trained, or one of another registry
+    /// Imports a model from XGBoost, LightGBM, scikit-learn (as ONNX) or another Sheaf registry
     #[command(
-        after_help = "XGBoost: save_model(\"churn.json\"). LightGBM: save_model(\"churn.txt\"), of an estimator booster_.save_model. scikit-learn: skl2onnx.\n\nExamples:\n  sheaf models import churn.json --target churned --classes no,yes\n  sheaf models import old.onnx --name churn --columns age,income,visits\n  sheaf predict churn@latest --input customers.parquet --to scores"
+        after_help = "XGBoost: save_model(\"churn.json\"). LightGBM: save_model(\"churn.txt\"), or booster_.save_model for an estimator. scikit-learn: skl2onnx.\n\nExamples:\n  sheaf models import churn.json --target churned --classes no,yes\n  sheaf models import old.onnx --name churn --columns age,income,visits\n  sheaf predict churn@latest --input customers.parquet --to scores"
     )]
     Import(ImportArgs),
-    /// Measures models over the same rows, says whether one is better, and shows where they differ
+    /// Evaluates models on the same data, tests whether one is better, and shows the rows where they differ most
     #[command(
-        after_help = "Each model prepares its rows by its own SQL; a model that was imported takes those of the first one that has some. Rows are matched by their key where the SQL differs.\n\nExamples:\n  sheaf models compare churn@production churn@latest --table customers=june.parquet\n  sheaf models compare old new --input rows.parquet --target churned"
+        after_help = "Each model applies its own `prepare` SQL. An imported model uses the prepared rows of the first model that Sheaf\ntrained. If the SQL differs between models, rows are matched by key.\n\nExamples:\n  sheaf models compare churn@production churn@latest --table customers=june.parquet\n  sheaf models compare old new --input rows.parquet --target churned"
     )]
     Compare(CompareArgs),
-    /// Trains a model again from its record, and says whether it is the same bit for bit
+    /// Retrains a model from its recorded job and checks that the result is bit-for-bit identical
     #[command(
-        after_help = "Nothing is published, written or scored. The exit code is 8 if the model is another one.\n\nExamples:\n  sheaf models reproduce card-fraud@3 --workers 5\n  sheaf models reproduce card-fraud@3 --table transactions=archive/2026-10/"
+        after_help = "Nothing is published, written or scored. The exit code is 8 if the retrained model differs.\n\nExamples:\n  sheaf models reproduce card-fraud@3 --workers 5\n  sheaf models reproduce card-fraud@3 --table transactions=archive/2026-10/"
     )]
     Reproduce(ReproduceArgs),
-    /// Trains any trial of a search as its winner was trained, and publishes it
+    /// Retrains any trial of a hyperparameter search in the same way as the best trial, and publishes it
     #[command(
-        after_help = "The limits of the job hold for it, too. `sheaf models show` lists the trials.\n\nExample:\n  sheaf models publish card-fraud@3 --trial 7 --alias small"
+        after_help = "The job's metric thresholds also apply to this trial. `sheaf models show` lists the trials.\n\nExample:\n  sheaf models publish card-fraud@3 --trial 7 --alias small"
     )]
     Publish(PublishArgs),
-    /// Points an alias to a version; servers follow by themselves
-    #[command(after_help = "Example:\n  sheaf models promote card-fraud@3 production --why \"passed the review\"")]
+    /// Points an alias at a model version; running servers pick up the change automatically
+    #[command(after_help = "Example:\n  sheaf models promote card-fraud@3 production --reason \"passed the review\"")]
     Promote(AliasArgs),
-    /// Points an alias back to a version that had it; with a name alone to the one before
+    /// Moves an alias back to a version that had it earlier; with a bare model name, to the previous version
     #[command(
-        after_help = "Examples:\n  sheaf models rollback card-fraud --why \"too many blocked cards\"\n  sheaf models rollback card-fraud@3 production"
+        after_help = "Examples:\n  sheaf models rollback card-fraud --reason \"too many blocked cards\"\n  sheaf models rollback card-fraud@3 production"
     )]
     Rollback(AliasArgs),
-    /// Shows which version had an alias when, by whom and why
+    /// Shows the history of alias changes: version, time, user and reason
     #[command(after_help = "Examples:\n  sheaf models history card-fraud\n  sheaf models history card-fraud@production")]
     History(ShowArgs),
-    /// Writes a model's card as one HTML page: what it reads, how good it is, where it comes from, how it does at work
+    /// Writes an HTML model card: inputs, metrics, lineage and monitoring results
     #[command(after_help = "Example:\n  sheaf models card card-fraud@production --out card.html")]
     Card(CardArgs),
 }
 
-/// `sheaf models promote` and `rollback`.
+/// Arguments of `sheaf models promote` and `sheaf models rollback`.
 #[derive(Debug, Args)]
 pub struct AliasArgs {
-    /// The version.
+    /// The model version, store and output format.
     #[command(flatten)]
     pub of: ShowArgs,
-    /// The alias
+    /// Alias to move
     #[arg(default_value = "production")]
     pub alias: String,
-    /// The reason, for the history
+    /// Reason to record in the alias history
     #[arg(long = "reason", alias = "why", default_value = "", hide_default_value = true, value_name = "TEXT")]
     pub why: String,
 }
 
-/// `sheaf models card`.
+/// Arguments of `sheaf models card`.
 #[derive(Debug, Args)]
 pub struct CardArgs {
-    /// NAME@VERSION, NAME@ALIAS, NAME@latest or a job id
+    /// Model: NAME@VERSION, NAME@ALIAS, NAME@latest or a job ID
     pub model: String,
-    /// File to write; one that is there is replaced
+    /// Output file; overwritten if it exists
     #[arg(long, value_name = "FILE")]
     pub out: PathBuf,
-    /// The store.
+    /// Store location.
     #[command(flatten)]
     pub store: StoreArgs,
 }
 
-/// `sheaf models reproduce`.
+/// Arguments of `sheaf models reproduce`.
 #[derive(Debug, Args)]
 pub struct ReproduceArgs {
-    /// NAME@VERSION, NAME@ALIAS, NAME@latest or a job id
+    /// Model: NAME@VERSION, NAME@ALIAS, NAME@latest or a job ID
     pub model: String,
-    /// Where a table lies now; tables below the current folder need not be named
+    /// Current location of an input table; not needed for tables that are still under the current directory
     #[arg(long, value_name = "NAME=PATH", value_parser = pair)]
     pub table: Vec<(String, String)>,
-    /// What may be read.
+    /// Additional allowed locations.
     #[command(flatten)]
     pub roots: RootArgs,
-    /// The cluster.
+    /// Embedded cluster settings.
     #[command(flatten)]
     pub embedded: EmbeddedArgs,
 }
 
-/// `sheaf models publish`.
+/// Arguments of `sheaf models publish`.
 #[derive(Debug, Args)]
 pub struct PublishArgs {
-    /// Number of the trial, as the leaderboard has it
+    /// Trial number, as shown in the leaderboard
     #[arg(long, value_name = "N")]
     pub trial: u64,
-    /// Name in the registry; without it the one that the job publishes under
+    /// Model name in the registry [default: the name that the job publishes under]
     #[arg(long)]
     pub name: Option<String>,
-    /// Alias that is to point to the new version; that of the job stays where it is
+    /// Alias to point at the new version; the alias in the job file is not moved
     #[arg(long)]
     pub alias: Option<String>,
-    /// The model of the search.
+    /// The model that the search produced, and the settings for retraining.
     #[command(flatten)]
     pub again: ReproduceArgs,
 }
 
-/// `sheaf models import`.
+/// Arguments of `sheaf models import`.
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// The model's file: .json or .ubj of XGBoost, .txt of LightGBM, .onnx, or what `export --format sheaf` wrote
+    /// Model file: XGBoost .json or .ubj, LightGBM .txt, .onnx, or the output of `export --format sheaf`
     pub file: PathBuf,
-    /// Name in the registry; without it that of the file
+    /// Model name in the registry [default: from the file]
     #[arg(long)]
     pub name: Option<String>,
-    /// Columns of the rows in the order in which the model was trained on them; needed where the file has no names
+    /// Feature names in training order; required if the file has none
     #[arg(long, value_delimiter = ',', value_name = "COLUMNS")]
     pub columns: Vec<String>,
-    /// The column that the model predicts
+    /// Target column that the model predicts
     #[arg(long, value_name = "COLUMN")]
     pub target: Option<String>,
-    /// Its classes in the order of their numbers, the negative one of two first; else 0, 1 …
+    /// Class labels in index order, with the negative class first for a binary model [default: 0, 1, ...]
     #[arg(long, value_delimiter = ',', value_name = "CLASSES")]
     pub classes: Vec<String>,
-    /// Categories of a column that the model knows by codes, in the order of the codes
+    /// Categories of an integer-encoded column, in the order of their codes
     #[arg(long, value_name = "COLUMN=FIRST,SECOND…", value_parser = pair)]
     pub categories: Vec<(String, String)>,
-    /// The number that stands for a missing value in an XGBoost model, as in XGBRegressor(missing=-999)
+    /// Value that represents a missing value in an XGBoost model, as in XGBRegressor(missing=-999)
     #[arg(long, value_name = "NUMBER", allow_hyphen_values = true)]
     pub missing: Option<f64>,
     /// A JSON file with `columns`, `classes` and `categories`, for names that contain commas and for typed categories
@@ -145,7 +145,7 @@ pub struct ImportArgs {
     /// Adds the split thresholds and categories of each column to the JSON output, for the Python package
     #[arg(long, hide = true)]
     pub probe_values: bool,
-    /// The store.
+    /// Store location.
     #[command(flatten)]
     pub store: StoreArgs,
     /// Output format
@@ -153,34 +153,34 @@ pub struct ImportArgs {
     pub output: Format,
 }
 
-/// `sheaf models compare`.
+/// Arguments of `sheaf models compare`.
 #[derive(Debug, Args)]
 pub struct CompareArgs {
-    /// NAME@VERSION, NAME@ALIAS, NAME@latest or a job id, each; the others are compared with the first
+    /// Models, each as NAME@VERSION, NAME@ALIAS, NAME@latest or a job ID; the first is the baseline
     #[arg(required = true, num_args = 1..=8)]
     pub models: Vec<String>,
-    /// Replaces a table of the models; their own `prepare` runs again
+    /// New data for one of the models' input tables; each model's `prepare` SQL is applied to it
     #[arg(long, value_name = "NAME=PATH", value_parser = pair, conflicts_with = "input")]
     pub table: Vec<(String, String)>,
-    /// Rows that are prepared already (file, folder or glob)
+    /// Data that is already prepared (file, directory or glob); `prepare` is skipped
     #[arg(long, value_name = "PATH")]
     pub input: Option<String>,
-    /// Changes a parameter of the models' jobs
+    /// Overrides a parameter of the models' jobs
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     pub set: Vec<(String, String)>,
-    /// The column that holds what came true; without it the models' own target, if the rows have it
+    /// Column with the true labels [default: the models' target column, if the data has it]
     #[arg(long, value_name = "COLUMN")]
     pub target: Option<String>,
-    /// Prepared columns that say which row is which, beside the key
+    /// Prepared columns to show next to the key, to identify rows
     #[arg(long, value_delimiter = ',', value_name = "COLUMNS")]
     pub keep: Vec<String>,
-    /// Replicates of the bootstrap that says whether one is better; 0 leaves it out
+    /// Number of bootstrap replicates for the significance test; 0 skips the bootstrap
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(..=10_000))]
     pub replicates: u32,
-    /// Rows to show where the models differ most
+    /// Number of rows to show, starting with the largest prediction difference
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub rows: usize,
-    /// The store.
+    /// Store location.
     #[command(flatten)]
     pub store: StoreArgs,
     /// Output format
@@ -188,18 +188,18 @@ pub struct CompareArgs {
     pub output: Format,
 }
 
-/// `sheaf models export`.
+/// Arguments of `sheaf models export`.
 #[derive(Debug, Args)]
 pub struct ExportArgs {
-    /// NAME@VERSION, NAME@ALIAS, NAME@latest or a job id
+    /// Model: NAME@VERSION, NAME@ALIAS, NAME@latest or a job ID
     pub model: String,
-    /// Format of the file: `onnx` for other runtimes, `sheaf` for another registry, which takes it in whole
+    /// File format: `onnx` for other runtimes, or `sheaf` to copy the complete model to another registry
     #[arg(long, default_value = "onnx", value_parser = ["onnx", "sheaf"])]
     pub format: String,
-    /// File to write; one that is there is replaced
+    /// Output file; overwritten if it exists
     #[arg(long, value_name = "FILE")]
     pub out: PathBuf,
-    /// The store.
+    /// Store location.
     #[command(flatten)]
     pub store: StoreArgs,
     /// Output format
@@ -207,10 +207,10 @@ pub struct ExportArgs {
     pub output: Format,
 }
 
-/// `sheaf models list`.
+/// Arguments of `sheaf models list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// The store.
+    /// Store location.
     #[command(flatten)]
     pub store: StoreArgs,
     /// Output format
@@ -218,12 +218,12 @@ pub struct ListArgs {
     pub output: Format,
 }
 
-/// `sheaf models show`.
+/// Arguments of `sheaf models show` and `sheaf models history`.
 #[derive(Debug, Args)]
 pub struct ShowArgs {
-    /// NAME@VERSION, NAME@ALIAS, NAME@latest or a job id
+    /// Model: NAME@VERSION, NAME@ALIAS, NAME@latest or a job ID
     pub model: String,
-    /// The store.
+    /// Store location.
     #[command(flatten)]
     pub store: StoreArgs,
     /// Output format

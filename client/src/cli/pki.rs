@@ -10,102 +10,102 @@ use super::Format;
 
 const EXAMPLES: &str = "\
 Examples:
-  sheaf pki init                                            make the authority in pki/ (keep pki/ca.key safe)
+  sheaf pki init                                            create the CA in pki/ (keep pki/ca.key safe)
   sheaf pki issue --role coordinator --name c1 --host c1.example.net --host 10.0.0.5
   sheaf coordinator --listen 0.0.0.0:7433 --tls-cert c1.pem --tls-key c1.key --tls-ca ca.pem --pki pki
   sheaf pki token --ttl 1h > join.token                     then on another machine:
   sheaf worker --join c1.example.net:7433 --token-file join.token --state /var/lib/sheaf
-  sheaf pki issue --role client --name ada                  for a person's own machine
+  sheaf pki issue --role client --name ada                  a certificate for a user
   sheaf pki show c1.pem";
 
-/// `sheaf pki`.
+/// Subcommands of `sheaf pki`.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum PkiCommand {
-    /// Makes an authority: a key and a certificate in a folder; one that is there is never overwritten
+    /// Creates a certificate authority (CA): a key and a certificate in a directory. Never overwrites an existing one
     #[command(after_help = "Example:\n  sheaf pki init --pki /etc/sheaf/pki")]
     Init(InitArgs),
-    /// Issues a certificate with its key: NAME.pem and NAME.key, with the authority's ca.pem beside them
+    /// Issues a certificate: writes NAME.pem, NAME.key and a copy of the CA's ca.pem
     #[command(
-        after_help = "Examples:\n  sheaf pki issue --role coordinator --name c1 --host c1.example.net --host 10.0.0.5\n  sheaf pki issue --role client --name ada --days 30 --out ~/.sheaf\n  sheaf pki issue --role coordinator --name c1 --host c1.example.net --replace    (a running coordinator takes it up)"
+        after_help = "Examples:\n  sheaf pki issue --role coordinator --name c1 --host c1.example.net --host 10.0.0.5\n  sheaf pki issue --role client --name ada --days 30 --out ~/.sheaf\n  sheaf pki issue --role coordinator --name c1 --host c1.example.net --replace    (a running coordinator reloads it)"
     )]
     Issue(IssueArgs),
-    /// Prints a join token: with it one worker gets a certificate, once
+    /// Prints a single-use join token, which a worker exchanges for a certificate
     #[command(
         after_help = "Example:\n  sheaf pki token --ttl 30m > join.token\n  sheaf worker --join c1.example.net:7433 --token-file join.token --state /var/lib/sheaf"
     )]
     Token(TokenArgs),
-    /// Shows what certificates say: name, role, hosts, validity, fingerprint
+    /// Shows the name, role, hosts, validity period and fingerprint of certificates
     #[command(after_help = "Examples:\n  sheaf pki show c1.pem\n  sheaf pki show pki/ca.pem c1.pem -o json")]
     Show(ShowArgs),
 }
 
-/// Where the authority is.
+/// Location of the certificate authority.
 #[derive(Debug, Args)]
 pub struct AuthorityArgs {
-    /// Folder of the authority
+    /// Directory of the certificate authority
     #[arg(long, env = "SHEAF_PKI", default_value = "pki", value_name = "DIR")]
     pub pki: PathBuf,
 }
 
-/// `sheaf pki init`.
+/// Arguments of `sheaf pki init`.
 #[derive(Debug, Args)]
 pub struct InitArgs {
-    /// The authority.
+    /// Location of the certificate authority.
     #[command(flatten)]
     pub authority: AuthorityArgs,
-    /// What people call the authority
+    /// Name of the certificate authority
     #[arg(long, default_value = "sheaf-authority")]
     pub name: String,
-    /// How long it is good for; no certificate outlives it
+    /// Validity period in days; issued certificates never outlast it
     #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36500))]
     pub days: u32,
 }
 
-/// `sheaf pki issue`.
+/// Arguments of `sheaf pki issue`.
 #[derive(Debug, Args)]
 pub struct IssueArgs {
-    /// The authority.
+    /// Location of the certificate authority.
     #[command(flatten)]
     pub authority: AuthorityArgs,
-    /// What the holder is: coordinator, worker or client
+    /// Role of the certificate holder: coordinator, worker or client
     #[arg(long)]
     pub role: Role,
-    /// What people call the holder; also names the files
+    /// Name of the certificate holder; also used for the file names
     #[arg(long)]
     pub name: String,
-    /// DNS name or address by which others reach it (a coordinator has at least one)
+    /// DNS name or IP address of the holder; can be repeated (a coordinator needs at least one)
     #[arg(long, value_name = "HOST")]
     pub host: Vec<String>,
-    /// How long the certificate is valid
+    /// Validity period in days
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=825))]
     pub days: u32,
-    /// Folder for the files
+    /// Output directory
     #[arg(long, default_value = ".", value_name = "DIR")]
     pub out: PathBuf,
-    /// Replaces files that are there
+    /// Overwrites existing files
     #[arg(long)]
     pub replace: bool,
 }
 
-/// `sheaf pki token`.
+/// Arguments of `sheaf pki token`.
 #[derive(Debug, Args)]
 pub struct TokenArgs {
-    /// The authority.
+    /// Location of the certificate authority.
     #[command(flatten)]
     pub authority: AuthorityArgs,
-    /// How long it can be used, such as 30m, 1h or 2d; at most 7d
+    /// Lifetime of the token, such as 30m, 1h or 2d; at most 7d
     #[arg(long, default_value = "1h", value_parser = sheaf_job::file::parse_duration, value_name = "TIME")]
     pub ttl: Duration,
-    /// What whoever uses it becomes
+    /// Role of the certificate that the token grants
     #[arg(long, default_value = "worker")]
     pub role: Role,
 }
 
-/// `sheaf pki show`.
+/// Arguments of `sheaf pki show`.
 #[derive(Debug, Args)]
 pub struct ShowArgs {
-    /// Certificates (PEM)
+    /// Certificate files (PEM)
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
     /// Output format

@@ -1,4 +1,4 @@
-//! Arguments of `sheaf predict`.
+//! Arguments of `sheaf predict` (batch prediction).
 
 use std::path::PathBuf;
 
@@ -7,32 +7,32 @@ use sheaf_job::{Details, Explain, Format, MOST_CONTRIBUTIONS, Mode};
 
 use super::{LocalArgs, Switch, pair};
 
-/// `sheaf predict`.
+/// Arguments of `sheaf predict`.
 #[derive(Debug, Args)]
 pub struct PredictArgs {
-    /// NAME@VERSION, NAME@ALIAS, NAME@latest or a job id
+    /// Model: NAME@VERSION, NAME@ALIAS, NAME@latest or a job ID
     pub model: String,
-    /// Replaces a table of the model; its own `prepare` runs again. `NAME=-`: its rows come as an Arrow stream on standard
-    /// input
+    /// New data for one of the model's input tables; the model's `prepare` SQL is applied to it. `NAME=-` reads an
+    /// Arrow IPC stream from standard input
     #[arg(long, value_name = "NAME=PATH", value_parser = pair, conflicts_with = "input")]
     pub table: Vec<(String, String)>,
-    /// Rows that are prepared already (file, folder or glob): the model's `prepare` is skipped. `-`: they come as an Arrow
-    /// stream on standard input
+    /// Data that is already prepared (file, directory or glob); `prepare` is skipped. `-` reads an Arrow IPC stream
+    /// from standard input
     #[arg(long, value_name = "PATH")]
     pub input: Option<String>,
-    /// Changes a parameter of the model's job
+    /// Overrides a parameter of the model's job
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     pub set: Vec<(String, String)>,
-    /// Prepared columns to carry along
+    /// Prepared columns to copy to the output
     #[arg(long, value_delimiter = ',', value_name = "COLUMNS")]
     pub keep: Vec<String>,
-    /// Also writes what each feature contributes to the score, a column each; with N only the N largest, as a list
+    /// Also writes feature contributions (SHAP values), one column per feature; with N, only the N largest, as a list
     #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "all", value_parser = explain)]
     pub explain: Option<Explain>,
-    /// Also writes the leaf of every tree that a row comes to, as a list
+    /// Also writes the leaf index in each tree, as a list
     #[arg(long)]
     pub leaves: bool,
-    /// Also writes the predictions after each tree, as a list; with N after every N-th, and after the last
+    /// Also writes staged predictions after each tree, as a list; with N, after every Nth tree and after the last
     #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "1",
           value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub staged: Option<u32>,
@@ -40,57 +40,57 @@ pub struct PredictArgs {
     /// for each class
     #[arg(long)]
     pub margins: bool,
-    /// Folder to write, here or in an object store. `-`: predictions go to standard output as an Arrow stream, in the order
-    /// of the rows
+    /// Output directory, local or in an object store. `-` writes an Arrow IPC stream to standard output, in input order
     #[arg(long, value_name = "DIR")]
     pub to: String,
-    /// Write mode: `append` keeps them; `overwrite` also replaces rows that others wrote to a Delta table
-    /// [default: replace predictions of the same model, and fail if there are other rows]
+    /// Write mode: `append` keeps existing rows; `overwrite` also replaces rows that other writers added to a Delta
+    /// table [default: replace predictions of the same model, and fail if there are other rows]
     #[arg(long, value_parser = mode, hide_possible_values = true)]
     pub mode: Option<Mode>,
-    /// `delta` makes a Delta table where there is none yet
+    /// Output file format, `parquet` or `delta`; `delta` creates a Delta table if none exists
     #[arg(long, value_parser = format, value_name = "FORMAT")]
     pub format: Option<Format>,
-    /// Whether the rows are compared with those of training on the way; a broken limit is exit code 8, and the predictions
-    /// are written all the same [default: on for a model whose job has `monitor`, but through a pipe]
+    /// Checks the input for drift from the training data. A violated threshold gives exit code 8, but predictions are
+    /// still written [default: on if the model's job has a `monitor` section, except when streaming through a pipe]
     #[arg(long, value_enum, hide_possible_values = true, value_name = "on|off")]
     pub monitor: Option<Switch>,
-    /// Worker processes; without it the scoring runs in this process
+    /// Number of worker processes; if omitted, scoring runs in this process
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub workers: Option<u32>,
-    /// Also allows this folder, or this URL of an object store (given paths and the current folder always are)
+    /// Allows access to another directory or object store URL (paths on the command line and the current directory are
+    /// always allowed)
     #[arg(long, value_name = "DIR")]
     pub allow_root: Vec<PathBuf>,
-    /// The rest.
+    /// Cluster, store and output settings.
     #[command(flatten)]
     pub local: LocalArgs,
 }
 
 impl PredictArgs {
-    /// What is written beside the predictions.
+    /// Returns the extra outputs to write along with the predictions.
     pub fn details(&self) -> Details {
         Details { explain: self.explain, leaves: self.leaves, staged: self.staged, margins: self.margins }
     }
 }
 
-/// `all`, or a number of contributions.
+/// Parses the value of `--explain`: `all`, or a number of contributions.
 fn explain(text: &str) -> Result<Explain, String> {
     let count = text.parse().ok().filter(|count| (1..=MOST_CONTRIBUTIONS as u32).contains(count));
     match (text, count) {
         ("all", _) => Ok(Explain::All),
         (_, Some(count)) => Ok(Explain::Largest(count)),
-        _ => Err(format!("`{text}` is no whole number from 1 to {MOST_CONTRIBUTIONS}")),
+        _ => Err(format!("expected an integer from 1 to {MOST_CONTRIBUTIONS}, got `{text}`")),
     }
 }
 
 fn format(text: &str) -> Result<Format, String> {
     let written = Format::named(text).filter(|format| matches!(format, Format::Parquet | Format::Delta));
-    written.ok_or_else(|| "write `parquet` or `delta`".to_owned())
+    written.ok_or_else(|| "expected `parquet` or `delta`".to_owned())
 }
 
 fn mode(text: &str) -> Result<Mode, String> {
     let found = Mode::ALL.into_iter().find(|(name, _)| *name == text);
-    found.map(|(_, mode)| mode).ok_or_else(|| "write `overwrite` or `append`".to_owned())
+    found.map(|(_, mode)| mode).ok_or_else(|| "expected `overwrite` or `append`".to_owned())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What can be typed about rows: questions in SQL, and a look at the rows and columns of data.
+//! Arguments of `sheaf sql` (ad-hoc queries) and `sheaf data` (previews, schemas and profiles).
 
 use std::path::PathBuf;
 
@@ -8,23 +8,23 @@ use sheaf_runtime::memory::parse_size;
 
 use super::{ClusterArgs, ConnectArgs, Format, GenerateArgs, RootArgs, StoreArgs, datasets, pair};
 
-/// How rows are printed.
+/// Output format for rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum RowFormat {
-    /// For people: cut to the width of the terminal
+    /// Human-readable table, truncated to the terminal width
     Table,
-    /// One JSON object a line
+    /// One JSON object per line
     Json,
-    /// A header and a line a row (RFC 4180); null is an empty field. For spreadsheets, add --csv-safe
+    /// CSV with a header (RFC 4180); null is an empty field. For spreadsheets, add --csv-safe
     Csv,
-    /// Apache Parquet, into a file or a pipe
+    /// Apache Parquet, to a file or a pipe
     Parquet,
-    /// Apache Arrow's stream of batches, into a pipe: what other programs take in quickest
+    /// Apache Arrow IPC stream, to a pipe; the fastest format for other programs to read
     Arrow,
 }
 
 impl RowFormat {
-    /// Its name where it is not for a terminal.
+    /// Returns the display name of a binary format, or `None` for a text format.
     pub fn binary(self) -> Option<&'static str> {
         match self {
             Self::Parquet => Some("Parquet"),
@@ -34,35 +34,35 @@ impl RowFormat {
     }
 }
 
-/// How delimited text is written, for all such tables of the command.
+/// CSV options, applied to every delimited text table of the command.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Delimited text")]
+#[command(next_help_heading = "CSV options")]
 pub struct TextArgs {
-    /// Separates fields; one ASCII character, `\t` for a tab [found out]
+    /// Field delimiter: one ASCII character, or `\t` for a tab [default: detected]
     #[arg(long, value_parser = delimiter, value_name = "CHAR")]
     pub delimiter: Option<char>,
-    /// The first line holds no names: columns are column_1, column_2 …
+    /// The file has no header row; columns are named column_1, column_2, ...
     #[arg(long)]
     pub no_header: bool,
-    /// Text that stands for null, beside the empty field; may be repeated
+    /// String to read as null, in addition to the empty field; can be repeated
     #[arg(long, value_name = "TEXT")]
     pub null: Vec<String>,
-    /// How bytes are letters, such as windows-1252 [UTF-8, or what a mark says]
+    /// File encoding, such as windows-1252 [default: UTF-8, or detected from the BOM]
     #[arg(long, value_name = "NAME")]
     pub encoding: Option<String>,
-    /// Lines before the header
+    /// Number of lines to skip before the header
     #[arg(long, value_name = "LINES")]
     pub skip: Option<u32>,
-    /// Stands before the fraction of a number [found out where it is certain]
+    /// Decimal separator [default: detected if unambiguous]
     #[arg(long, value_parser = ["." , ","], value_name = "CHAR")]
     pub decimal: Option<String>,
-    /// Whether the day or the month comes first in dates such as 5/1/2026 [found out where it is certain]
+    /// Order of day and month in dates such as 5/1/2026 [default: detected if unambiguous]
     #[arg(long, value_parser = ["dmy", "mdy"], value_name = "ORDER")]
     pub dates: Option<String>,
 }
 
 impl TextArgs {
-    /// The same as a job says it.
+    /// Converts the flags to the CSV options of a job's table.
     pub fn options(&self) -> CsvOptions {
         CsvOptions {
             delimiter: self.delimiter,
@@ -77,128 +77,129 @@ impl TextArgs {
     }
 }
 
-/// `sheaf sql`.
+/// Arguments of `sheaf sql`.
 #[derive(Debug, Args)]
 pub struct SqlArgs {
-    /// One SELECT; absent or `-`: it is read from standard input
+    /// A SELECT statement; read from standard input if omitted or `-`
     #[arg(allow_hyphen_values = true)]
     pub statement: Option<String>,
-    /// Table that the statement sees: a file, folder, glob or URL; can be given several times
+    /// Registers a table from a file, directory, glob or URL; can be repeated
     #[arg(long, value_name = "NAME=PATH", value_parser = pair)]
     pub table: Vec<(String, String)>,
-    /// Value of `$NAME` in the statement; bound, never spliced
+    /// Binds a value to the query parameter `$NAME` (not a text substitution)
     #[arg(long, visible_alias = "param", value_name = "NAME=VALUE", value_parser = pair)]
     pub set: Vec<(String, String)>,
-    /// What `now()`, `$now` and the like mean, such as 2026-11-01T06:00:00Z [default: the time of asking]
+    /// Value of `now()`, `$now` and similar, such as 2026-11-01T06:00:00Z [default: the current time]
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub now: Option<i64>,
-    /// Output format [default: by the ending of --to, else table]
+    /// Output format [default: from the extension of --to, else table]
     #[arg(short, long, value_enum, value_name = "FORMAT")]
     pub output: Option<RowFormat>,
-    /// File to write; it appears once all rows are in it
+    /// Output file; created atomically once all rows are written
     #[arg(long, value_name = "FILE", conflicts_with = "explain")]
     pub to: Option<PathBuf>,
     /// With CSV output, puts an apostrophe before text that a spreadsheet would read as a formula, such as =SUM(1)
     #[arg(long)]
     pub csv_safe: bool,
-    /// At most so many rows; 0: all [default: 1000 for a table, else all]
+    /// Maximum number of rows; 0 means no limit [default: 1000 for table output, else no limit]
     #[arg(long, value_name = "ROWS")]
     pub limit: Option<u64>,
-    /// Ends with 8 where the answer has more bytes than this, such as 100MiB
+    /// Fails with exit code 8 if the result is larger than this, such as 100MiB
     #[arg(long, value_parser = parse_size, value_name = "SIZE")]
     pub max_bytes: Option<u64>,
-    /// Shows how the statement would be answered, and reads no row
+    /// Shows the query plan without running the query
     #[arg(long)]
     pub explain: bool,
-    /// Lists the functions that SQL knows, or those with a word in their name or description: sheaf sql --functions date
+    /// Lists SQL functions, optionally only those with a word in their name or description: sheaf sql --functions date
     #[arg(long)]
     pub functions: bool,
-    /// Partitions of exchanges
+    /// Number of shuffle partitions
     #[arg(long, hide = true, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub target_partitions: Option<u32>,
-    /// Neither progress nor warnings
+    /// Hides progress output and warnings
     #[arg(short, long)]
     pub quiet: bool,
-    /// The text of tables.
+    /// CSV options.
     #[command(flatten)]
     pub text: TextArgs,
-    /// Worker processes of a cluster that is started for the statement; without it a running cluster is asked
+    /// Starts an embedded cluster with this many worker processes; if omitted, the query is sent to a running cluster
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=256), conflicts_with_all = ["addr", "context", "secret_file", "tls_ca"], help_heading = "Embedded cluster")]
     pub workers: Option<u32>,
-    /// Also allows this folder, or this URL of an object store (given paths and the current folder always are)
+    /// Allows access to another directory or object store URL (paths on the command line and the current directory are
+    /// always allowed)
     #[arg(long, value_name = "DIR", requires = "workers", help_heading = "Embedded cluster")]
     pub allow_root: Vec<PathBuf>,
-    /// The embedded cluster.
+    /// Embedded cluster settings.
     #[command(flatten, next_help_heading = "Embedded cluster")]
     pub cluster: ClusterArgs,
-    /// Its store.
+    /// Store location of the embedded cluster.
     #[command(flatten)]
     pub store: StoreArgs,
-    /// The cluster.
+    /// Connection to a running cluster.
     #[command(flatten)]
     pub connect: ConnectArgs,
 }
 
-/// `sheaf data`.
+/// Subcommands of `sheaf data`.
 #[derive(Debug, Subcommand)]
 pub enum DataCommand {
-    /// Writes a seeded dataset as Parquet and CSV: equal columns for a seed, whatever the threads and files
+    /// Generates a synthetic dataset as Parquet and CSV; a seed gives the same data for any number of threads and files
     #[command(
         after_help = datasets("Examples:\n  sheaf data generate card-fraud --rows 1000000 --seed 7 --out data/transactions\n  sheaf data generate diabetes-risk --rows 50000 --out data")
     )]
     Generate(GenerateArgs),
-    /// Shows the first rows of data, or of what a job makes of it; no cluster is needed
+    /// Shows the first rows of a table, or of a job's prepared data or features; needs no cluster
     #[command(
-        after_help = "Examples:\n  sheaf data head data/transactions\n  sheaf data head 'logs/2026-*/*.csv' -n 3 --delimiter ';'\n  sheaf data head job.yaml --table customers\n  sheaf data head job.yaml --after prepare -o json\n  sheaf data head job.yaml --after features -n 20\n\nRows after `features` are those after `prepare`, as write.features would write them. A job fits its steps over\nall its training rows; here they are fitted over the training rows among the first --fit-rows prepared rows, so\nthat fitted values may differ a little from those of the job."
+        after_help = "Examples:\n  sheaf data head data/transactions\n  sheaf data head 'logs/2026-*/*.csv' -n 3 --delimiter ';'\n  sheaf data head job.yaml --table customers\n  sheaf data head job.yaml --after prepare -o json\n  sheaf data head job.yaml --after features -n 20\n\n--after features shows the prepared rows as `write.features` would write them. A job fits its feature steps on all\ntraining rows. This preview fits them on the training rows among the first --fit-rows prepared rows, so the values\nmay differ slightly from the job's."
     )]
     Head(HeadArgs),
-    /// Shows the columns of data with their types, and its files, rows and bytes, or the columns of what a job makes of it;
-    /// no cluster is needed
+    /// Shows the column types and size of a table, or the columns of a job's prepared data or features; needs no
+    /// cluster
     #[command(
-        after_help = "Examples:\n  sheaf data schema data/transactions\n  sheaf data schema job.yaml --table customers -o json\n  sheaf data schema job.yaml --after prepare\n  sheaf data schema job.yaml --after features -o json\n\nAfter `prepare` no row is read. After `features` steps are fitted over the training rows among the first\n--fit-rows prepared rows: a category that is none of theirs has no slot here, though it may have one in the job."
+        after_help = "Examples:\n  sheaf data schema data/transactions\n  sheaf data schema job.yaml --table customers -o json\n  sheaf data schema job.yaml --after prepare\n  sheaf data schema job.yaml --after features -o json\n\n--after prepare reads no rows. --after features fits the feature steps on the training rows among the first\n--fit-rows prepared rows, so a category that only occurs later has no feature here, but may have one in the job."
     )]
     Schema(DataSchemaArgs),
-    /// Describes every column of data, of a query or of a job's prepared rows: what is missing, how values are spread, what is odd; no
-    /// cluster is needed
+    /// Profiles each column of a table, a query or a job's prepared data: missing values, distributions and warnings;
+    /// needs no cluster
     #[command(
         after_help = "Examples:\n  sheaf data profile data/transactions\n  sheaf data profile 'logs/2026-*/*.csv' --target clicked\n  sheaf data profile job.yaml --duplicates\n  sheaf data profile \"SELECT * FROM t WHERE amount > 0\" --table t=data/transactions -o json"
     )]
     Profile(ProfileArgs),
 }
 
-/// `sheaf data profile`.
+/// Arguments of `sheaf data profile`.
 #[derive(Debug, Args)]
 pub struct ProfileArgs {
-    /// File, folder, glob or URL of data, a job file, or one SELECT over the tables of --table
+    /// Data (file, directory, glob or URL), a job file, or a SELECT statement over the tables given with --table
     pub what: String,
-    /// Table that a SELECT sees; can be given several times
+    /// Registers a table for the SELECT statement; can be repeated
     #[arg(long, value_name = "NAME=PATH", value_parser = pair)]
     pub table: Vec<(String, String)>,
-    /// Changes a declared parameter of the job file, or is `$NAME` in a SELECT
+    /// Overrides a parameter of the job file, or binds `$NAME` in the SELECT statement
     #[arg(long, visible_alias = "param", value_name = "NAME=VALUE", value_parser = pair)]
     pub set: Vec<(String, String)>,
-    /// Column that is to be predicted: says what the others tell of it, and warns of those that know the answer
+    /// Target column: reports each column's association with it, and warns about target leakage
     #[arg(long, value_name = "COLUMN")]
     pub target: Option<String>,
-    /// Describes the rows of each value of this column, too: the ten most frequent ones
+    /// Also profiles each group of this column, for its ten most frequent values
     #[arg(long, value_name = "COLUMN")]
     pub by: Option<String>,
-    /// Counts rows that stand there twice, too, and with --target those that differ in it alone
+    /// Also counts duplicate rows and, with --target, rows that differ only in the target
     #[arg(long)]
     pub duplicates: bool,
-    /// Shows a histogram of so many equal bins for every column of numbers, dates or times
+    /// Shows a histogram with this many equal-width bins for each numeric, date or timestamp column
     #[arg(long, value_name = "BINS", value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub histogram: Option<u16>,
-    /// Column that says how much a row counts: adds weighted means and variances, and weighs histograms
+    /// Sample weight column: adds weighted means and variances, and weights the histograms
     #[arg(long, value_name = "COLUMN")]
     pub weight: Option<String>,
-    /// Column that says when a row is: warns of dates and times after it [default: the job's]
+    /// Event time column: warns about dates and timestamps later than it [default: the job's time column]
     #[arg(long, value_name = "COLUMN")]
     pub time: Option<String>,
-    /// What may be read.
+    /// Additional allowed locations.
     #[command(flatten)]
     pub roots: RootArgs,
-    /// The text.
+    /// CSV options.
     #[command(flatten)]
     pub text: TextArgs,
     /// Output format
@@ -206,35 +207,35 @@ pub struct ProfileArgs {
     pub output: Format,
 }
 
-/// What data is looked at.
+/// Selects the data that `sheaf data head` and `sheaf data schema` preview.
 #[derive(Debug, Args)]
 pub struct LookArgs {
-    /// File, folder, glob or URL of data, or a job file
+    /// Data (file, directory, glob or URL) or a job file
     pub path: String,
-    /// Table of the job file [default: its only one]
+    /// Table of the job file to show [default: its only table]
     #[arg(long, value_name = "NAME")]
     pub table: Option<String>,
-    /// Changes a declared parameter of the job file
+    /// Overrides a parameter of the job file
     #[arg(long, visible_alias = "param", value_name = "NAME=VALUE", value_parser = pair)]
     pub set: Vec<(String, String)>,
-    /// What may be read.
+    /// Additional allowed locations.
     #[command(flatten)]
     pub roots: RootArgs,
-    /// The text.
+    /// CSV options.
     #[command(flatten)]
     pub text: TextArgs,
 }
 
-/// `sheaf data head`.
+/// Arguments of `sheaf data head`.
 #[derive(Debug, Args)]
 pub struct HeadArgs {
-    /// The data.
+    /// The data to preview.
     #[command(flatten)]
     pub look: LookArgs,
-    /// Rows
+    /// Number of rows to show
     #[arg(short = 'n', long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1_000_000), value_name = "N")]
     pub rows: u32,
-    /// The stage.
+    /// The job stage to preview.
     #[command(flatten)]
     pub after: AfterArgs,
     /// Output format
@@ -245,33 +246,34 @@ pub struct HeadArgs {
     pub csv_safe: bool,
 }
 
-/// What a job makes of its data.
+/// Selects the stage of a job whose output is previewed.
 #[derive(Debug, Args)]
 pub struct AfterArgs {
-    /// What a job file makes of its data is looked at: that after this stage
+    /// For a job file, shows the data after this stage instead of an input table
     #[arg(id = "after", long = "after", value_enum, conflicts_with = "table", value_name = "STAGE")]
     pub stage: Option<Stage>,
-    /// With --after features: prepared rows over whose training rows steps are fitted; 0: all [default: 100000]
+    /// With --after features: number of prepared rows whose training rows are used to fit the steps; 0 uses all
+    /// [default: 100000]
     #[arg(long, value_name = "ROWS", requires = "after")]
     pub fit_rows: Option<u64>,
 }
 
-/// Stages of a job that can be looked at.
+/// A stage of a job whose output can be previewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Stage {
-    /// The prepared rows
+    /// The output of the `prepare` SQL
     Prepare,
-    /// The feature matrix: key, target and weight, then what learners see of each row
+    /// The feature matrix: key, target and weight, followed by the model's input features
     Features,
 }
 
-/// `sheaf data schema`.
+/// Arguments of `sheaf data schema`.
 #[derive(Debug, Args)]
 pub struct DataSchemaArgs {
-    /// The data.
+    /// The data to preview.
     #[command(flatten)]
     pub look: LookArgs,
-    /// The stage.
+    /// The job stage to preview.
     #[command(flatten)]
     pub after: AfterArgs,
     /// Output format
@@ -279,9 +281,9 @@ pub struct DataSchemaArgs {
     pub output: Format,
 }
 
-/// Nanoseconds since 1970 of a time with its zone.
+/// Parses an RFC 3339 timestamp into nanoseconds since the Unix epoch.
 fn time(text: &str) -> Result<i64, String> {
-    let wrong = || format!("`{text}` is no time: write it as 2026-11-01T06:00:00Z, between 1678 and 2261");
+    let wrong = || format!("invalid timestamp `{text}`: expected the form 2026-11-01T06:00:00Z, with a year from 1678 to 2261");
     let parsed = chrono::DateTime::parse_from_rfc3339(text).map_err(|_| wrong())?;
     parsed.timestamp_nanos_opt().ok_or_else(wrong)
 }
@@ -290,7 +292,7 @@ fn delimiter(text: &str) -> Result<char, String> {
     let text = if text == "\\t" { "\t" } else { text };
     match text.as_bytes() {
         [byte] if byte.is_ascii() && !matches!(byte, b'"' | b'\n' | b'\r') => Ok(char::from(*byte)),
-        _ => Err(format!("`{text}` is no delimiter: one ASCII character that is neither a quote nor a line end")),
+        _ => Err(format!("invalid delimiter `{text}`: expected one ASCII character other than a quote or a line break")),
     }
 }
 
@@ -303,7 +305,7 @@ mod tests {
         assert_eq!(time("1970-01-01T00:00:01.5Z"), Ok(1_500_000_000));
         assert_eq!(time("1970-01-01T02:00:00+02:00"), Ok(0));
         for bad in ["", "now", "2026-11-01", "2026-11-01T06:00:00", "9999-01-01T00:00:00Z"] {
-            assert!(time(bad).is_err_and(|e| e.contains("is no time: write it as")), "{bad}");
+            assert!(time(bad).is_err_and(|e| e.contains("invalid timestamp")), "{bad}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Arguments of `sheaf triggers`.
+//! Arguments of `sheaf triggers`, which manages scheduled and event-driven jobs.
 
 use std::time::Duration;
 
@@ -7,91 +7,93 @@ use clap::{ArgGroup, Args, Subcommand};
 
 use super::{AskArgs, FileArgs, duration};
 
-/// `sheaf triggers`.
+/// Subcommands of `sheaf triggers`.
 #[derive(Debug, Subcommand)]
 pub enum TriggersCommand {
-    /// Has the cluster submit a job file whenever something happens; a trigger of the same name is replaced
+    /// Adds a trigger that submits a job file on a schedule or an event; replaces a trigger with the same name
     #[command(
-        after_help = "The file is kept as it is now. Jobs of one trigger run one after the other.\n\nExamples:\n  sheaf triggers add nightly score.yaml --cron \"0 3 * * *\" --zone Europe/Berlin\n  sheaf triggers add look watch.yaml --on-files s3://lake/transactions/\n  sheaf triggers add retrain job.yaml --on-limit card-fraud@production\n  sheaf triggers add report report.yaml --after card-fraud"
+        after_help = "The trigger stores a copy of the job file, so later edits have no effect. A trigger runs one job at a time.\n\nExamples:\n  sheaf triggers add nightly score.yaml --cron \"0 3 * * *\" --zone Europe/Berlin\n  sheaf triggers add look watch.yaml --on-files s3://lake/transactions/\n  sheaf triggers add retrain job.yaml --on-limit card-fraud@production\n  sheaf triggers add report report.yaml --after card-fraud"
     )]
     Add(Box<AddTriggerArgs>),
     /// Lists the triggers
     #[command(after_help = "Example:\n  sheaf triggers list -o json")]
     List(AskArgs),
-    /// Shows when a trigger has fired, why, and what came of it
+    /// Shows a trigger's history: when it fired, why, and the outcome
     #[command(after_help = "Example:\n  sheaf triggers show retrain")]
     Show(TriggerArgs),
-    /// Removes a trigger; a job that it has started goes on
+    /// Removes a trigger; a job that it already started keeps running
     #[command(after_help = "Example:\n  sheaf triggers remove retrain")]
     Remove(TriggerArgs),
 }
 
-/// One trigger of a cluster.
+/// Identifies a trigger on a cluster.
 #[derive(Debug, Args)]
 pub struct TriggerArgs {
     /// Name of the trigger
     pub name: String,
-    /// The cluster.
+    /// Output format and cluster connection.
     #[command(flatten)]
     pub ask: AskArgs,
 }
 
-/// `sheaf triggers add`.
+/// Arguments of `sheaf triggers add`.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("cause").required(true)))]
 #[command(group(ArgGroup::new("times").multiple(true).conflicts_with_all(["on_files", "after", "on_limit"])))]
 pub struct AddTriggerArgs {
-    /// Which.
+    /// Trigger name and cluster connection.
     #[command(flatten)]
     pub trigger: TriggerArgs,
-    /// The job.
+    /// Job file and overrides.
     #[command(flatten)]
     pub file: FileArgs,
-    /// At these times, which are its `$now`: minute, hour, day, month, weekday, or @hourly, @daily, @weekly
+    /// Fires on a cron schedule (minute, hour, day, month, weekday), or @hourly, @daily or @weekly. The scheduled time
+    /// is the job's `$now`
     #[arg(long, group = "cause", value_name = "SCHEDULE")]
     pub cron: Option<String>,
-    /// Zone of the schedule
+    /// Time zone of the schedule
     #[arg(long, default_value = "UTC", group = "times")]
     pub zone: String,
-    /// From this time on, also a past one: 2026-04-01 (UTC) or 2026-04-01T06:00:00+02:00 [default: now]
+    /// Start of the schedule, which may be in the past to backfill: 2026-04-01 (UTC) or 2026-04-01T06:00:00+02:00
+    /// [default: now]
     #[arg(long, value_parser = moment, value_name = "TIME", group = "times")]
     pub from: Option<i64>,
-    /// Of times that were missed only the last one runs; without it all do, in their order
+    /// Runs only the latest missed scheduled time; by default all missed times run, in order
     #[arg(long, group = "times")]
     pub only_latest: bool,
-    /// When there are new files below this folder
+    /// Fires when new files appear under this directory
     #[arg(long, group = "cause", value_name = "FOLDER")]
     pub on_files: Option<String>,
-    /// Time for which nothing must have changed there
+    /// With --on-files: waits until the directory has been unchanged for this long
     #[arg(long, default_value = "30s", value_parser = duration, value_name = "TIME", conflicts_with_all = ["cron", "after", "on_limit"])]
     pub settle: Duration,
-    /// When a job of this name has succeeded, with that job's `$now`
+    /// Fires when a job with this name succeeds, and uses that job's `$now`
     #[arg(long, group = "cause", value_name = "NAME")]
     pub after: Option<String>,
-    /// When this model has broken a limit of `monitor`; a name alone is NAME@production
+    /// Fires when this model violates a threshold of its `monitor` section; a bare name means NAME@production
     #[arg(long, group = "cause", value_name = "NAME@ALIAS")]
     pub on_limit: Option<String>,
-    /// Time after which a limit that stays broken counts again
+    /// With --on-limit: time before the trigger fires again for a threshold that is still violated
     #[arg(long = "cooldown", alias = "again", default_value = "1d", value_parser = duration, value_name = "TIME")]
     #[arg(conflicts_with_all = ["cron", "after", "on_files"])]
     pub again: Duration,
-    /// Namespace of its jobs [default: that of the context]
+    /// Namespace of the triggered jobs [default: from the context]
     #[arg(long)]
     pub namespace: Option<String>,
-    /// Their priority; higher runs first
+    /// Priority of the triggered jobs; higher values run first
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     pub priority: i32,
-    /// Gives each up after this time
+    /// Aborts each triggered job after this duration
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub deadline: Option<Duration>,
 }
 
-/// Milliseconds since 1970.
+/// Parses a date or an RFC 3339 timestamp into milliseconds since the Unix epoch.
 fn moment(text: &str) -> Result<i64, String> {
     let time = DateTime::parse_from_rfc3339(text)
         .map(|time| time.to_utc())
         .or_else(|_| text.parse().map(|day: NaiveDate| day.and_time(NaiveTime::MIN).and_utc()));
     let time = time.ok().filter(|time| (1971..2200).contains(&time.year()));
     time.map(|time| time.timestamp_millis())
-        .ok_or_else(|| "write a day or a time from 1971 to 2199, such as 2026-04-01T06:00:00Z".to_owned())
+        .ok_or_else(|| "expected a date or timestamp from 1971 to 2199, such as 2026-04-01T06:00:00Z".to_owned())
 }

@@ -1,4 +1,6 @@
-//! `sheaf models reproduce` and `sheaf models publish`: the job in a model's record runs once more, whole or with one of its trials.
+//! Model reproduction: `sheaf models reproduce` and `sheaf models publish`.
+//!
+//! Both rerun the job stored in a model's record, either as a whole or for one trial of its hyperparameter search.
 
 use serde_json::{Value, json};
 use sheaf_job::file::is_registry_name;
@@ -22,17 +24,17 @@ use crate::failure::Failure;
 use crate::render::{Look, Progress, facts};
 use crate::watch::Ended;
 
-/// Trains a model again, and compares what predicts.
+/// Retrains a model and compares the model hashes.
 pub async fn reproduce(args: ReproduceArgs) -> Result<Exit, Failure> {
     let local = &args.embedded.local;
     let registry = models::registry(&local.store)?;
     let record = registry.resolve(&args.model).await?;
     let mut job = training_of(&record, &args.model)?;
-    // Of its evaluation only this goes into the model.
+    // Keep only the evaluation settings that affect the model itself.
     let Evaluate { own, calibrate, threshold, .. } = job.evaluate;
     job.evaluate = Evaluate { own, calibrate, threshold, ..Evaluate::default() };
     (job.publish, job.checks) = (None, Vec::new());
-    // What a clock has decided cannot be decided again.
+    // A search that was cut short by its time budget is not reproducible, so retrain only its best trial.
     if let Some(tune) = record.result.tune.as_ref().filter(|tune| !tune.reproducible) {
         only(&mut job, &record, tune.best as u64)?;
     }
@@ -42,7 +44,7 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<Exit, Failure> {
     let again = registry.resolve(&id).await?;
     let store = setup::store(&local.store)?;
     let documents = Documents::new(setup::stores(setup::store_options(&store, &[])?)?, &store);
-    // The hash of a model of format 1 covers more than what predicts.
+    // In artifact format 1 the hash covers more than the pipeline and the model, so recompute it in the current format.
     let Artifact { pipeline, model, .. } = Artifact::load(&documents, &record.artifact, &record.sha256).await?;
     let expected = Artifact::new(pipeline, model).sha256()?;
     let (same, changes) = (expected == again.sha256, changes(&record, &again));
@@ -56,38 +58,38 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<Exit, Failure> {
                 .chain(changes.into_iter().map(|change| ("changed", change)))
                 .map(|(name, said)| (name.to_owned(), said))
                 .collect();
-            let verdict = if same { "the same model, bit for bit" } else { "another model" };
-            print(&format!("{}, trained again: {verdict}\n{}", args.model, facts(&lines, &Look::stdout())))?
+            let verdict = if same { "bit-for-bit identical to the original" } else { "differs from the original" };
+            print(&format!("{} retrained: {verdict}\n{}", args.model, facts(&lines, &Look::stdout())))?
         }
     };
     Ok(if same { Exit::Done } else { Exit::Limit })
 }
 
-/// What is not as it was when a model was trained.
+/// Describes the changes in numeric version and data between the original run and the new one.
 fn changes(record: &Record, again: &Record) -> Vec<String> {
     let since = (1..).zip(NUMERIC_CHANGES).filter(|(version, _)| *version > record.numeric_version);
     let mut out: Vec<String> = since.map(|(version, change)| format!("numeric version {version}: {change}")).collect();
     if record.numeric_version > NUMERIC_VERSION {
         out.push(format!(
-            "it is of numeric version {}, this program of {NUMERIC_VERSION}: use {}",
+            "the model has numeric version {}, but this program has {NUMERIC_VERSION}; use version {}",
             record.numeric_version, record.code_version
         ));
     }
     if record.data_fingerprint != again.data_fingerprint {
         let [before, now] = [record, again].map(|record| json!(record.result.row_count(PREPARED_ROWS)));
         out.push(format!(
-            "the data: files were moved or written again, or SQL asks for now(); {before} prepared rows then, {now} now"
+            "the data: files were moved or rewritten, or the SQL calls now(); {before} prepared rows originally, {now} now"
         ));
     }
     out
 }
 
-/// Publishes a trial of a search.
+/// Retrains one trial of a hyperparameter search and publishes it.
 pub async fn publish(PublishArgs { trial, name, alias, again: args }: PublishArgs) -> Result<Exit, Failure> {
     let is_version = |alias: &&String| *alias == "latest" || alias.parse::<u32>().is_ok();
     if let Some(wrong) = name.iter().chain(&alias).find(|word| !is_registry_name(word)).or(alias.iter().find(is_version)) {
         return Err(Failure::usage(format!(
-            "`{wrong}` cannot stand in the registry\n  hint: write a word of a-z, 0-9, `.`, `_` and `-`"
+            "`{wrong}` is not a valid model name or alias\n  hint: use only a-z, 0-9, `.`, `_` and `-`"
         )));
     }
     let record = models::registry(&args.embedded.local.store)?.resolve(&args.model).await?;
@@ -103,30 +105,31 @@ pub async fn publish(PublishArgs { trial, name, alias, again: args }: PublishArg
     finish(ended, |error| Fault::from(error).into())
 }
 
-/// The job of a record without what it wrote and scored; `$now` is that of then.
+/// Returns the job of a model record without its `predict` and `write` sections. `$now` keeps its original value.
 fn training_of(record: &Record, reference: &str) -> Result<Job, Failure> {
     let mut job = Job { predict: None, write: Write::default(), ..record.job.clone() };
     let train = job
         .train
         .as_mut()
-        .ok_or_else(|| Failure::usage(format!("{reference} was trained elsewhere: its record has no job to run")))?;
+        .ok_or_else(|| Failure::usage(format!("{reference} is an imported model, so it has no training job to rerun")))?;
     train.params.extend(record.warm_start.as_ref().map(|earlier| (warm_start::NAME.to_owned(), Value::from(earlier.pinned()))));
     Ok(job)
 }
 
-/// Narrows the search of a job to one of the trials that its record lists.
+/// Restricts the job's hyperparameter search to one of the trials in the record.
 fn only(job: &mut Job, record: &Record, number: u64) -> Result<(), Failure> {
     let (Some(tune), Some(trials)) = (&mut job.tune, record.result.tune.as_ref().map(|tune| &tune.trials)) else {
-        return Err(Failure::usage("the model comes from no search: it has no trials"));
+        return Err(Failure::usage("the model has no trials because it was not trained with a hyperparameter search"));
     };
     let trial = trials.iter().find(|trial| trial.trial as u64 == number);
     let trial = trial
-        .ok_or_else(|| Failure::new(Exit::NotFound, format!("there is no trial {number}; they are 1 to {}", trials.len())))?;
+        .ok_or_else(|| Failure::new(Exit::NotFound, format!("trial {number} not found; the trials are numbered 1 to {}", trials.len())))?;
     let candidate = Candidate { learner: trial.learner, settings: trial.settings.clone() };
     (tune.only, tune.budget_s) = (Some(candidate), None);
     Ok(())
 }
 
+/// Runs the job on an embedded cluster, with the table locations given in `args`.
 async fn run(mut job: Job, args: &ReproduceArgs) -> Result<Ended, Failure> {
     let local = &args.embedded.local;
     let roots =
@@ -138,7 +141,7 @@ async fn run(mut job: Job, args: &ReproduceArgs) -> Result<Ended, Failure> {
         .await?
     {
         Done::Refused(errors) => {
-            Err(Failure::usage(format!("{}\n  hint: --table NAME=PATH says where a table lies now", Fault::job(errors))))
+            Err(Failure::usage(format!("{}\n  hint: if a table has moved, give its location with --table NAME=PATH", Fault::job(errors))))
         }
         Done::Interrupted => Err(Failure::new(Exit::Interrupted, "interrupted; the job was cancelled")),
         Done::Ended(ended) => Ok(ended),

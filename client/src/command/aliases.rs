@@ -1,4 +1,4 @@
-//! `sheaf models promote`, `rollback` and `history`.
+//! Model aliases: `sheaf models promote`, `rollback` and `history`.
 
 use serde_json::json;
 use sheaf_job::file::is_registry_name;
@@ -11,7 +11,7 @@ use crate::cli::{AliasArgs, ShowArgs};
 use crate::failure::Failure;
 use crate::render::at_work;
 
-/// Points an alias to a version.
+/// Points an alias at a model version.
 pub async fn promote(args: AliasArgs) -> Result<Exit, Failure> {
     let registry = models::registry(&args.of.store)?;
     let record = registry.resolve(&args.of.model).await?;
@@ -19,20 +19,20 @@ pub async fn promote(args: AliasArgs) -> Result<Exit, Failure> {
     point(&registry, &args, &record, now, false).await
 }
 
-/// Points it back.
+/// Moves an alias back to a version that had it earlier.
 pub async fn rollback(args: AliasArgs) -> Result<Exit, Failure> {
     let (registry, name, alias) = (models::registry(&args.of.store)?, name_of(&args.of.model), &args.alias);
     let now = registry.resolve(&format!("{name}@{alias}")).await?.version;
     if let Some((_, other)) = args.of.model.split_once('@').filter(|(_, word)| word != alias && word.parse::<u32>().is_err()) {
         return Err(Failure::usage(format!(
-            "`{other}` is no version to go back to\n  hint: `sheaf models rollback {name} {other}` takes that alias back"
+            "`{other}` is not a version number\n  hint: to roll back that alias, run `sheaf models rollback {name} {other}`"
         )));
     }
     let earlier = before(&registry.history(name).await?, alias);
     let wanted = match earlier.last() {
         None => {
             return Err(Failure::usage(format!(
-                "no version of {name} is known to have been {alias} before\n  hint: `sheaf models promote` takes any"
+                "no earlier version of {name} had the alias {alias}\n  hint: use `sheaf models promote` to point it at any version"
             )));
         }
         Some(last) if args.of.model == name || args.of.model == format!("{name}@{alias}") => format!("{name}@{last}"),
@@ -40,14 +40,15 @@ pub async fn rollback(args: AliasArgs) -> Result<Exit, Failure> {
     };
     let record = registry.resolve(&wanted).await?;
     if record.version == now || !earlier.iter().any(|version| Some(*version) == record.version) {
-        let what = if record.version == now { format!("is {alias} now") } else { format!("was not {alias} before this one") };
+        let what = if record.version == now { format!("already has the alias {alias}") } else { format!("did not have the alias {alias} before the current version") };
         return Err(Failure::usage(format!(
-            "{wanted} {what}\n  hint: name the version to go back to, or `{name}` alone for the one before"
+            "{wanted} {what}\n  hint: specify the version to roll back to, or just `{name}` for the previous one"
         )));
     }
     point(&registry, &args, &record, now, true).await
 }
 
+/// Points the alias at `record`. Fails if the alias no longer points at `current` (compare-and-swap).
 async fn point(
     registry: &Registry,
     args: &AliasArgs,
@@ -58,15 +59,15 @@ async fn point(
     let alias = &args.alias;
     if !is_registry_name(alias) || alias == "latest" || alias.bytes().all(|b| b.is_ascii_digit()) {
         return Err(Failure::usage(format!(
-            "`{alias}` cannot be an alias\n  hint: write a word of a-z, 0-9, `.`, `_` and `-`; no number, and not `latest`"
+            "`{alias}` is not a valid alias\n  hint: use only a-z, 0-9, `.`, `_` and `-`; an alias cannot be a number or `latest`"
         )));
     }
     let (Some(name), Some(version)) = (&record.name, record.version) else {
         return Err(Failure::usage(
-            "an alias points to a published model\n  hint: write NAME@VERSION, as `sheaf models list` has it",
+            "an alias can only point at a published model\n  hint: specify NAME@VERSION, as shown by `sheaf models list`",
         ));
     };
-    // No server is sent to a model that cannot be read.
+    // Check that the model loads, because servers that follow the alias will switch to it.
     Artifact::load(&registry.documents(), &record.artifact, &record.sha256).await?;
     let by = ["SHEAF_USER", "USER", "LOGNAME"].into_iter().find_map(crate::connect::environment);
     let by = by.unwrap_or_else(|| format!("user {}", rustix::process::getuid().as_raw()));
@@ -76,18 +77,18 @@ async fn point(
     {
         return Err(Failure::new(
             Exit::Failed,
-            format!("somebody has just moved {alias}, and nothing was changed; see `sheaf models history {name}`"),
+            format!("the alias {alias} was moved concurrently, so this change was not applied; see `sheaf models history {name}`"),
         ));
     }
     let told = json!({"name": name, "alias": alias, "version": version, "before": now, "sha256": record.sha256});
     show(args.of.output, &told, |_, _| match now {
-        Some(now) if now == version => format!("{name}@{version} is {alias} already"),
-        Some(now) => format!("{name}@{version} is {alias}, in place of {name}@{now}"),
-        None => format!("{name}@{version} is {alias}"),
+        Some(now) if now == version => format!("{name}@{version} already has the alias {alias}"),
+        Some(now) => format!("{name}@{version} is now {alias}, replacing {name}@{now}"),
+        None => format!("{name}@{version} is now {alias}"),
     })
 }
 
-/// The changes of all aliases, of one, or of a version.
+/// Prints the alias history of a model, optionally filtered by alias or version.
 pub async fn history(args: ShowArgs) -> Result<Exit, Failure> {
     let registry = models::registry(&args.store)?;
     registry.resolve(&args.model).await?;
@@ -98,5 +99,5 @@ pub async fn history(args: ShowArgs) -> Result<Exit, Failure> {
                 || wanted.parse().is_ok_and(|version| change.version == version || change.before == Some(version))
         });
     }
-    show(args.output, &json!(changes), |changes, look| at_work::changes(changes).whole(look, "no alias has moved so far"))
+    show(args.output, &json!(changes), |changes, look| at_work::changes(changes).whole(look, "no alias changes yet"))
 }

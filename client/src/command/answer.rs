@@ -1,4 +1,7 @@
-//! What becomes of the rows of an answer: a table once all are there, or a file or stream as they come.
+//! Query result output.
+//!
+//! A terminal table is buffered until all rows have arrived. Other formats are streamed to a file or to standard
+//! output.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
@@ -11,42 +14,42 @@ use crate::failure::Failure;
 use crate::render::{Look, format, rows_table};
 use crate::rows::{Cells, Closed, Sink, Writer, escape_formulas, write_failure};
 
-/// Takes rows in.
+/// Writes the record batches of a query result in the requested format.
 pub struct Answer {
     format: RowFormat,
-    /// Whether text that a spreadsheet would evaluate is escaped.
+    /// If true, strings that a spreadsheet would evaluate as formulas are escaped.
     csv_safe: bool,
     state: State,
     closed: Closed,
 }
 
 enum State {
-    /// Nothing has come.
+    /// The schema is not known yet.
     Waiting(Sink),
-    /// A table grows.
+    /// Rows are being buffered for a table.
     Table(Sink, Cells),
-    /// Rows are written as they come.
+    /// Rows are written as they arrive.
     Writing(Writer<Sink>),
-    /// Nobody reads, or writing failed.
+    /// The reader closed the pipe, writing failed, or the output is finished.
     Broken,
 }
 
-/// How an answer ended.
+/// Summary of a finished query.
 #[derive(Debug, Clone, Copy)]
 pub struct Outcome {
-    /// Rows that came.
+    /// Number of rows received.
     pub rows: u64,
-    /// Whether there were more.
+    /// True if the row limit truncated the result.
     pub more: bool,
-    /// What it took.
+    /// Elapsed time in seconds.
     pub seconds: f64,
 }
 
 impl Answer {
-    /// To a file, else to standard output.
+    /// Creates a writer for the file `to`, or for standard output.
     pub fn new(format: RowFormat, to: Option<&Path>) -> Result<Self, Failure> {
         if let (Some(name), None, true) = (format.binary(), to, std::io::stdout().is_terminal()) {
-            return Err(Failure::usage(format!("{name} is not for a terminal: send it into a file or a pipe")));
+            return Err(Failure::usage(format!("cannot write {name} to a terminal; redirect the output to a file or a pipe")));
         }
         let sink = to.map_or_else(|| Ok(Sink::stdout()), Sink::file)?;
         let closed = sink.closed();
@@ -61,7 +64,7 @@ impl Answer {
         Ok(Self { csv_safe, ..self })
     }
 
-    /// The columns are known; said again, it changes nothing.
+    /// Starts the output with the given schema. Later calls have no effect.
     pub fn start(&mut self, schema: &SchemaRef) -> Result<(), Failure> {
         if !matches!(self.state, State::Waiting(_)) {
             return Ok(());
@@ -80,7 +83,7 @@ impl Answer {
         Ok(())
     }
 
-    /// Takes rows.
+    /// Appends a record batch.
     pub fn add(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
         self.start(&rows.schema())?;
         let added = match &mut self.state {
@@ -94,12 +97,12 @@ impl Answer {
         self.or_gone(added).map(drop)
     }
 
-    /// Whether nobody reads any more.
+    /// Returns true if the reader has closed the pipe.
     pub fn is_unwanted(&self) -> bool {
         self.closed.is_closed()
     }
 
-    /// All rows are in: writes what is left, and says what is to be said about them.
+    /// Flushes and commits the output, and reports the row count or truncation.
     pub fn finish(mut self, outcome: &Outcome) -> Result<(), Failure> {
         let look = Look::stdout();
         let state = std::mem::replace(&mut self.state, State::Broken);
@@ -117,7 +120,7 @@ impl Answer {
         self.or_gone(written).map(drop)
     }
 
-    /// A reader that has gone is no failure.
+    /// Returns `Ok(None)` instead of the error if the reader has closed the pipe.
     fn or_gone<T>(&self, result: Result<T, Failure>) -> Result<Option<T>, Failure> {
         match result {
             Err(_) if self.closed.is_closed() => Ok(None),
@@ -129,14 +132,14 @@ impl Answer {
 fn footer(outcome: &Outcome) -> String {
     let rows = if outcome.rows == 1 { "row" } else { "rows" };
     match outcome.more {
-        true => format!("{} {rows} and more: use --limit, or -o csv for all", format::count(outcome.rows)),
+        true => format!("first {} {rows} shown; use --limit, or -o csv for all rows", format::count(outcome.rows)),
         false => format!("{} {rows} in {}", format::count(outcome.rows), format::seconds(outcome.seconds)),
     }
 }
 
-/// People at a terminal are told that rows were left out; programs asked for it.
+/// Reports truncation if standard error is a terminal. Scripts are not notified, because they set the limit themselves.
 fn tell_of_more(outcome: &Outcome) {
     if outcome.more && std::io::stderr().is_terminal() {
-        eprintln!("{} rows, and there are more: --limit 0 gives all", format::count(outcome.rows));
+        eprintln!("output truncated to {} rows; use --limit 0 for all rows", format::count(outcome.rows));
     }
 }

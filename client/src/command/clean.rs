@@ -1,4 +1,4 @@
-//! `sheaf store clean`.
+//! Garbage collection of the store: `sheaf store clean`.
 
 use serde_json::json;
 use sheaf_records::clean::{self, Retention};
@@ -9,15 +9,15 @@ use crate::cli::CleanArgs;
 use crate::failure::Failure;
 use crate::render::{facts, format};
 
-/// Cleans the store, and says what went.
+/// Cleans the store and prints what was deleted.
 pub async fn clean(CleanArgs { keep, min_age, abandoned, dry_run, store, output }: CleanArgs) -> Result<Exit, Failure> {
     if !store.store.contains("://") && !std::path::Path::new(&store.store).is_dir() {
-        return Err(Failure::new(Exit::NotFound, format!("there is no store at {}; --store names it", store.store)));
+        return Err(Failure::new(Exit::NotFound, format!("no store found at {}; specify its location with --store", store.store)));
     }
     let retention = Retention { min_age, abandoned, dry_run, ..keep.retention().unwrap_or_default() };
     let cleaned = clean::clean(&models::registry(&store)?, &retention).await?;
     show(output, &json!(cleaned), |_, look| {
-        let held = |job| format!("documents since job {job} began, which may be running; --abandoned if it never will");
+        let held = |job| format!("files written since job {job} started, because it may still be running; use --abandoned if it will never resume");
         let lines = [
             ("jobs", (!cleaned.jobs.is_empty()).then(|| format::count(cleaned.jobs.len() as u64))),
             ("versions", (!cleaned.versions.is_empty()).then(|| cleaned.versions.join(", "))),

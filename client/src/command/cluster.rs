@@ -1,4 +1,4 @@
-//! `sheaf cluster`: who is there, and who is to leave.
+//! Cluster administration: `sheaf cluster status` and `sheaf cluster drain`.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::embedded::Client;
 use crate::failure::Failure;
 use crate::render::{Align, Look, facts, format, table};
 
-/// Time between two looks at a worker that is to leave.
+/// Polling interval while waiting for a worker to drain.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Shows the coordinator and its workers.
@@ -27,22 +27,22 @@ pub async fn status(args: StatusArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// Asks a worker to leave.
+/// Drains a worker, and optionally waits until it has left.
 pub async fn drain(args: DrainArgs) -> Result<Exit, Failure> {
     let mut client = connect(&place(&args.ask.connect)?).await?;
     let workers = workers(&mut client).await?;
     let worker = chosen(&workers, &args.worker)?;
     client.drain_worker(v1::DrainWorkerRequest { worker }).await?;
     let state = if args.wait {
-        within(args.timeout, "the worker goes on leaving", gone(&mut client, worker)).await?;
+        within(args.timeout, "the worker is still draining", gone(&mut client, worker)).await?;
         "gone"
     } else {
         "draining"
     };
     match args.ask.output {
         Format::Json => print_json(&json!({"worker": worker, "state": state})),
-        Format::Table if args.wait => print(&format!("worker {worker} is gone")),
-        Format::Table => print(&format!("worker {worker} takes nothing new and leaves when it owes nothing")),
+        Format::Table if args.wait => print(&format!("worker {worker} has left the cluster")),
+        Format::Table => print(&format!("worker {worker} is draining and will exit after finishing its assigned shards")),
     }
 }
 
@@ -57,7 +57,7 @@ async fn gone(client: &mut Client, worker: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The worker with this number, or the only one with this name.
+/// Returns the ID of the worker whose ID or unique name is `text`.
 fn chosen(workers: &[v1::WorkerSummary], text: &str) -> Result<u64, Failure> {
     if let Some(found) = workers.iter().find(|w| w.worker.to_string() == text) {
         return Ok(found.worker);
@@ -65,10 +65,10 @@ fn chosen(workers: &[v1::WorkerSummary], text: &str) -> Result<u64, Failure> {
     let named: Vec<u64> = workers.iter().filter(|w| w.name == text).map(|w| w.worker).collect();
     match named[..] {
         [one] => Ok(one),
-        [] => Err(Failure::new(Exit::NotFound, format!("worker {text} not found; `sheaf cluster status` shows who is there"))),
+        [] => Err(Failure::new(Exit::NotFound, format!("worker {text} not found; `sheaf cluster status` lists the workers"))),
         _ => {
             let numbers: Vec<String> = named.iter().map(u64::to_string).collect();
-            let message = format!("{} workers are named {text} ({}); give a number", named.len(), numbers.join(", "));
+            let message = format!("{} workers are named {text} ({}); specify the worker ID", named.len(), numbers.join(", "));
             Err(Failure::new(Exit::NotFound, message))
         }
     }
@@ -101,8 +101,8 @@ fn text(address: &str, cluster: &v1::GetClusterResponse, look: &Look) -> String 
         ("memory", Align::Right),
         ("cached", Align::Right),
         ("spilled", Align::Right),
-        ("owes", Align::Right),
-        ("kernels", Align::Left),
+        ("assigned", Align::Right),
+        ("simd", Align::Left),
         ("address", Align::Left),
     ];
     let row = |w: &v1::WorkerSummary| {
@@ -128,7 +128,7 @@ fn text(address: &str, cluster: &v1::GetClusterResponse, look: &Look) -> String 
     out
 }
 
-/// The cluster for programs.
+/// Returns the cluster status as JSON.
 pub fn cluster_json(address: &str, cluster: &v1::GetClusterResponse) -> Value {
     json!({
         "address": address,
@@ -141,7 +141,7 @@ pub fn cluster_json(address: &str, cluster: &v1::GetClusterResponse) -> Value {
     })
 }
 
-/// A worker for programs.
+/// Returns a worker's status as JSON.
 pub fn worker_json(w: &v1::WorkerSummary) -> Value {
     json!({
         "worker": w.worker,

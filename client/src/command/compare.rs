@@ -1,5 +1,8 @@
-//! `sheaf models compare`: models over the same rows. Each row is scored as `sheaf predict` does it, and measured by the metrics
-//! of every job; then rows are put in the order of how far the models are apart.
+//! Model comparison: `sheaf models compare`.
+//!
+//! Scores the same rows with each model, as `sheaf predict` does, and computes the task's default metrics. Each model
+//! is tested against the first with DeLong's test (AUC) or a paired bootstrap. Rows are then ranked by how much the
+//! predictions differ.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -37,35 +40,35 @@ use crate::cli::{CompareArgs, Format};
 use crate::failure::Failure;
 use crate::render::{Look, compared};
 
-/// A model that takes part.
+/// One of the models being compared.
 struct Side {
     reference: String,
     record: Record,
     artifact: Artifact,
-    /// Which of the prepared tables it scores.
+    /// Index of the prepared table that this model scores.
     rows: usize,
 }
 
-/// What a model says of all rows.
+/// A model's predictions and metrics for all rows.
 #[derive(Default)]
 struct Scored {
-    /// Row after row, so many each.
+    /// Predictions in row-major order, with `outputs` values per row.
     scores: Vec<f64>,
     outputs: usize,
-    /// What tells the rows apart, column by column.
+    /// Values of the key and `--keep` columns as strings, one vector per column.
     names: Vec<Vec<String>>,
-    /// What came true, if the rows have it.
+    /// True labels; empty if the data has none.
     target: Vec<f64>,
-    /// What each row draws by.
+    /// Per-row value that determines the row's bootstrap weights.
     lots: Vec<f64>,
-    /// The threshold of the model.
+    /// Decision threshold of the model.
     cut: f64,
-    /// Whether rows have neither weights nor groups.
+    /// True if the rows have neither weights nor groups, which DeLong's test requires.
     is_plain: bool,
     metrics: Option<Assessed>,
 }
 
-/// Rows that were prepared once for all models with the same SQL and tables.
+/// Prepared rows, shared by all models that have the same SQL and tables.
 struct Rows {
     job: Job,
     dataset: Dataset,
@@ -74,7 +77,7 @@ struct Rows {
     has_labels: bool,
 }
 
-/// Measures models over the same rows.
+/// Evaluates models on the same rows and prints the comparison.
 pub async fn compare(args: CompareArgs) -> Result<Exit, Failure> {
     let store = setup::store(&args.store)?;
     let own = setup::stores(setup::store_options(&store, &[])?)?;
@@ -84,9 +87,9 @@ pub async fn compare(args: CompareArgs) -> Result<Exit, Failure> {
         records.push(registry.resolve(reference).await?);
     }
     let scratch = Scratch::new(None, "sheaf-compare-");
-    let scratch = scratch.map_err(|e| Failure::new(Exit::Failed, format!("create a temporary folder: {e}")))?;
+    let scratch = scratch.map_err(|e| Failure::new(Exit::Failed, format!("failed to create a temporary directory: {e}")))?;
     let mut roots = vec![scratch.path().to_owned()];
-    // A model that was trained elsewhere has no SQL: it scores the rows of the first one that has some.
+    // An imported model has no SQL, so it scores the rows of the first model that was not imported.
     let leader = records.iter().position(|record| record.imported.is_none()).unwrap_or(0);
     let (mut jobs, mut places): (Vec<Job>, Vec<usize>) = (Vec::new(), Vec::new());
     for record in &records {
@@ -106,7 +109,7 @@ pub async fn compare(args: CompareArgs) -> Result<Exit, Failure> {
     let task = sides[0].artifact.model.task();
     if let Some(other) = sides.iter().find(|side| side.artifact.model.task() != task) {
         let (a, b) = (task.name(), other.artifact.model.task().name());
-        return Err(Failure::usage(format!("{} and {} cannot be compared: {a} and {b}", args.models[0], other.reference)));
+        return Err(Failure::usage(format!("{} and {} cannot be compared because their tasks differ: {a} and {b}", args.models[0], other.reference)));
     }
     let mut tables = Vec::new();
     for (i, mut job) in jobs.into_iter().enumerate() {
@@ -127,16 +130,17 @@ pub async fn compare(args: CompareArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// The job that prepares the rows of a model. Tables that only other models have are left to them.
+/// Returns the job that prepares a model's rows, and the paths that it reads. Ignores `--table` overrides for tables
+/// that only other models have.
 fn given(args: &CompareArgs, all: &[Record], record: &Record) -> Result<(Job, Vec<std::path::PathBuf>), Failure> {
     let has = |record: &Record, name: &str| record.job.tables.iter().any(|table| table.name == name);
     let is_others = |name: &str| !has(record, name) && all.iter().any(|other| has(other, name));
     let table: Vec<(String, String)> = args.table.iter().filter(|(name, _)| !is_others(name)).cloned().collect();
     let (job, roots) = Given { table: &table, input: args.input.as_deref(), set: &args.set }.job(record)?;
-    // Rankings are measured by query.
+    // Keep the query column, because ranking metrics are computed per query.
     let columns =
         Roles { query: record.job.columns.query.clone(), categorical: Vec::new(), ignore: Vec::new(), ..job.columns.clone() };
-    // Jobs that differ in what makes no other rows share them.
+    // Normalize the name and seed, so that jobs that prepare the same rows compare equal and share them.
     Ok((Job { columns, name: "compare".to_owned(), seed: 0, ..job }, roots))
 }
 
@@ -166,7 +170,7 @@ async fn rows(mut job: Job, stores: &Stores, scratch: &std::path::Path) -> Resul
     pin_now(&mut job, now_ns);
     let create_folder = |name: &str| {
         let folder = scratch.join(name);
-        std::fs::create_dir_all(&folder).map_err(|e| Failure::new(Exit::Failed, format!("create {}: {e}", folder.display())))?;
+        std::fs::create_dir_all(&folder).map_err(|e| Failure::new(Exit::Failed, format!("failed to create {}: {e}", folder.display())))?;
         Ok::<_, Failure>(folder)
     };
     let labelled = plan(&job, stores, now_ns).await;
@@ -188,7 +192,10 @@ async fn rows(mut job: Job, stores: &Stores, scratch: &std::path::Path) -> Resul
     Ok(Rows { job, dataset, now_ns: planned.now_ns, has_labels: false })
 }
 
-/// How the target is read: as the model has it, or where its classes are no more than numbers, as the first one does.
+/// Returns the specification for reading the target column, or `None` for clustering.
+///
+/// This is normally the model's own. An imported model whose classes are just 0, 1, ... takes the class labels of
+/// `leader`, the first model that was not imported.
 fn target(side: &Side, leader: Option<&TargetSpec>, column: &str) -> Option<TargetSpec> {
     let own = side.artifact.pipeline.target.as_ref();
     let numbers = |spec: &TargetSpec| spec.classes().iter().enumerate().all(|(i, class)| *class == i.to_string());
@@ -201,6 +208,7 @@ fn target(side: &Side, leader: Option<&TargetSpec>, column: &str) -> Option<Targ
     (side.artifact.model.task() != Task::Cluster).then(|| TargetSpec { column: column.to_owned(), ..spec })
 }
 
+/// Scores the prepared rows with one model, and computes its metrics if there are labels.
 async fn score(
     args: &CompareArgs,
     side: &Side,
@@ -218,7 +226,7 @@ async fn score(
         .or_else(|| rows.job.columns.target.clone())
         .or_else(|| pipeline.target.as_ref().map(|t| t.column.clone()));
     if let Some(missing) = args.target.as_ref().filter(|target| !has(target)) {
-        return Err(Failure::usage(format!("the rows have no column `{missing}`, which is to be the target")));
+        return Err(Failure::usage(format!("target column `{missing}` not found in the data")));
     }
     let role = |name: &Option<String>| name.clone().filter(|name| has(name));
     let column = column.filter(|column| has(column) && (rows.has_labels || args.target.is_some()));
@@ -258,7 +266,7 @@ async fn score(
         let scores = opened.predict(&encoded, 0..encoded.rows);
         out.target.extend(encoded.target.iter().flat_map(|target| target.iter().copied()));
         let of = |output: usize| Column::F64(scores.iter().skip(output).step_by(outputs).copied().collect());
-        // The roles stay, scores take the place of the features.
+        // Keep the target, weights and groups, and replace the features with the scores.
         shards.push(EncodedShard { columns: (0..outputs).map(of).chain(lots).collect(), ..encoded });
         out.scores.extend(scores);
     }
@@ -268,7 +276,9 @@ async fn score(
     Ok(out)
 }
 
-/// The usual metrics of scores that stand in columns, with the lots of their rows behind them; and replicates of these.
+/// Computes the task's default metrics and their bootstrap replicates.
+///
+/// The columns of each shard are the scores, followed by the bootstrap keys.
 fn measured(model: &Model, outputs: usize, replicates: u32, shards: &[EncodedShard]) -> Result<Assessed, Failure> {
     let names = usual(model.task()).into_iter().map(str::to_owned).collect();
     let asked = Assessment::of(model.task(), Vec::new(), outputs, Segment::Train, names);
@@ -278,13 +288,16 @@ fn measured(model: &Model, outputs: usize, replicates: u32, shards: &[EncodedSha
         params: json!(Assessment { cut: model.cut(), lots: Some(outputs), replicates, ..asked }),
         schema: Schema { features: (0..=outputs).map(feature).collect(), classes: Vec::new() },
     };
-    let failed = |e: &dyn std::fmt::Display| Failure::new(Exit::Failed, format!("measure the predictions: {e}"));
+    let failed = |e: &dyn std::fmt::Display| Failure::new(Exit::Failed, format!("failed to evaluate the predictions: {e}"));
     let program = spec.build().map_err(|e| failed(&e))?;
     let value = program::run(&*program, shards).map_err(|e| failed(&e))?;
     serde_json::from_value(value).map_err(|e| failed(&e))
 }
 
-/// Whether another model is better than the first, by metric; nothing unless both have the same rows, which draw alike.
+/// Tests for each metric whether `other` differs from `first`.
+///
+/// Returns `None` unless both models scored the same rows with the same labels and bootstrap keys, which a paired test
+/// requires.
 fn tests(task: Task, first: &Scored, other: &Scored, places: &[Option<usize>]) -> Option<Map<String, Value>> {
     let (own, theirs) = (first.metrics.as_ref()?, other.metrics.as_ref()?);
     let places: Vec<usize> = places.iter().copied().collect::<Option<_>>()?;
@@ -314,7 +327,7 @@ fn tests(task: Task, first: &Scored, other: &Scored, places: &[Option<usize>]) -
     Some(own.models[0].metrics.keys().filter_map(of).collect())
 }
 
-/// How two predictions of a row differ: by the most of their numbers, and whether the likelier class is another one.
+/// Returns the largest absolute difference between two predictions for a row, and whether the predicted classes differ.
 fn apart(task: Task, a: &[f64], b: &[f64], cuts: [f64; 2]) -> (f64, bool) {
     let most = a.iter().zip(b).map(|(a, b)| (a - b).abs()).fold(0.0, f64::max);
     let class = |scores: &[f64], cut: f64| match task {
@@ -325,20 +338,22 @@ fn apart(task: Task, a: &[f64], b: &[f64], cuts: [f64; 2]) -> (f64, bool) {
     (most, class(a, cuts[0]) != class(b, cuts[1]))
 }
 
-/// For each row of the first model its row of another one: the same, or that of the same key.
+/// Returns, for each row of `first`, the index of the matching row of `other`: by position if they share their rows,
+/// otherwise by key.
 fn matched(first: &Scored, other: &Scored, same_rows: bool, keys: usize) -> Result<Vec<Option<usize>>, String> {
     let count = |scored: &Scored| scored.scores.len() / scored.outputs;
     if same_rows {
         return Ok((0..count(first)).map(Some).collect());
     }
     if keys == 0 || first.names.len() < keys || other.names.len() < keys {
-        return Err("their jobs prepare rows by different SQL, and have no `columns.key` to match them by".to_owned());
+        return Err("their jobs use different `prepare` SQL and have no `columns.key` to match rows by".to_owned());
     }
     let key = |scored: &Scored, row: usize| scored.names[..keys].iter().map(|texts| texts[row].clone()).collect::<Vec<_>>();
     let places: HashMap<Vec<String>, usize> = (0..count(other)).map(|row| (key(other, row), row)).collect();
     Ok((0..count(first)).map(|row| places.get(&key(first, row)).copied()).collect())
 }
 
+/// Builds the JSON result: the metrics of each model, and its differences from the first model.
 fn result(args: &CompareArgs, sides: &[Side], all: &[Scored]) -> Result<Value, Failure> {
     let first = &all[0];
     let task = sides[0].artifact.model.task();
@@ -355,10 +370,10 @@ fn result(args: &CompareArgs, sides: &[Side], all: &[Scored]) -> Result<Value, F
     let mut differences = Vec::new();
     for (side, other) in sides.iter().zip(all).skip(1) {
         let failed = |why: String| {
-            Failure::usage(format!("{} and {}: {why}\n  hint: give prepared rows by --input", args.models[0], side.reference))
+            Failure::usage(format!("{} and {}: {why}\n  hint: pass prepared data with --input", args.models[0], side.reference))
         };
         if first.outputs != other.outputs {
-            return Err(failed("they tell another number of classes apart".to_owned()));
+            return Err(failed("the models have different numbers of classes".to_owned()));
         }
         let places = matched(first, other, side.rows == sides[0].rows, keys).map_err(failed)?;
         differences.push(difference(args, task, first, other, &places, &names_of(args, sides), &side.reference));
@@ -366,12 +381,13 @@ fn result(args: &CompareArgs, sides: &[Side], all: &[Scored]) -> Result<Value, F
     Ok(json!({"task": task, "models": models, "differences": differences}))
 }
 
-/// What rows are told apart by.
+/// Returns the names of the columns that identify rows in the output: the key, followed by the `--keep` columns.
 fn names_of(args: &CompareArgs, sides: &[Side]) -> Vec<String> {
     let leader = sides.iter().find(|side| side.record.imported.is_none()).unwrap_or(&sides[0]);
     leader.record.job.columns.key.iter().chain(&args.keep).cloned().collect()
 }
 
+/// Summarizes the differences between two models' predictions, and lists the rows that differ most.
 fn difference(
     args: &CompareArgs,
     task: Task,

@@ -1,4 +1,4 @@
-//! `sheaf context`: the clusters that a user knows by name.
+//! Connection contexts: `sheaf context` manages named cluster addresses and credentials, as `kubectl config` does.
 
 use serde_json::{Value, json};
 use sheaf_records::exit::Exit;
@@ -11,7 +11,7 @@ use crate::context::{self, Context, Contexts, Tls};
 use crate::failure::Failure;
 use crate::render::{Align, Look, table};
 
-/// Runs a command on the context file.
+/// Runs a `sheaf context` subcommand, which reads or updates the context file.
 pub fn context(command: ContextCommand) -> Result<Exit, Failure> {
     let file = context::path(&environment)?;
     let mut contexts = context::read(&file)?;
@@ -21,16 +21,16 @@ pub fn context(command: ContextCommand) -> Result<Exit, Failure> {
         ContextCommand::Use { name } => {
             contexts.named(&name)?;
             contexts.current = Some(name.clone());
-            format!("commands use context {name} from now on")
+            format!("switched to context {name}")
         }
         ContextCommand::Add(args) => {
             let name = args.name.clone();
             contexts.put(&name, made(args)?)?;
-            format!("context {name} is saved in {}", file.display())
+            format!("saved context {name} in {}", file.display())
         }
         ContextCommand::Remove { name } => {
             contexts.remove(&name)?;
-            format!("context {name} is removed")
+            format!("removed context {name}")
         }
     };
     context::write(&file, &contexts)?;
@@ -40,7 +40,7 @@ pub fn context(command: ContextCommand) -> Result<Exit, Failure> {
 fn made(args: ContextAddArgs) -> Result<Context, Failure> {
     let valid = args.addr.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
     if !valid {
-        return Err(Failure::usage(format!("`{}` is not HOST:PORT", args.addr)));
+        return Err(Failure::usage(format!("expected HOST:PORT, got `{}`", args.addr)));
     }
     let mut context = Context { address: args.addr, namespace: args.namespace, ..Context::default() };
     match from_args(&args.proof)? {
@@ -57,7 +57,7 @@ fn made(args: ContextAddArgs) -> Result<Context, Failure> {
     Ok(context)
 }
 
-/// How a context proves who uses it, without saying a secret.
+/// Returns the kind of credentials that a context has, without revealing them.
 fn proof(context: &Context) -> &'static str {
     match (&context.tls, &context.secret) {
         (Some(_), _) => "certificates",
@@ -68,13 +68,13 @@ fn proof(context: &Context) -> &'static str {
 
 fn list(contexts: &Contexts) -> String {
     if contexts.contexts.is_empty() {
-        return "no contexts; `sheaf coordinator` saves one, `sheaf context add` another".to_owned();
+        return "no contexts; start a cluster with `sheaf coordinator`, or add one with `sheaf context add`".to_owned();
     }
     let heads = [
         ("", Align::Whole),
         ("context", Align::Left),
         ("address", Align::Left),
-        ("proof", Align::Left),
+        ("credentials", Align::Left),
         ("namespace", Align::Left),
     ];
     let row = |(name, context): (&String, &Context)| {

@@ -1,4 +1,4 @@
-//! `sheaf coordinator`: a coordinator in the foreground, until it is asked to end.
+//! Coordinator process: `sheaf coordinator` runs in the foreground until it receives a shutdown signal.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -19,13 +19,13 @@ use crate::connect::{environment, from_env_tls, tls_of};
 use crate::context::{self, Context, Contexts, LOCAL, read_secret, write_private};
 use crate::failure::Failure;
 
-/// What allows more to jobs of a standing cluster.
-pub(super) const REMEDY: &str = "the coordinator and its workers have to be started with `--allow` for it";
+/// Hint for a job on a standalone cluster that accesses a location that is not allowed.
+pub(super) const REMEDY: &str = "start the coordinator and its workers with `--allow` for this location";
 
 /// Runs until SIGTERM or Ctrl-C.
 pub async fn coordinator(args: CoordinatorArgs) -> Result<Exit, Failure> {
     let store = setup::store(&StoreArgs { store: args.store.clone() })?;
-    // The store is made already, so that it is a place like the others.
+    // The store directory exists by now, so it can be allowed like any other location.
     let places: Vec<String> = args.allow.iter().chain([&store]).cloned().collect();
     let stores = setup::allowed(&places, REMEDY)?;
     make_folder(&args.state)?;
@@ -51,8 +51,8 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<Exit, Failure> {
         checkpoint_every: args.checkpoint_every,
         duty: DutyOptions { poll_every: args.poll_every, alerts: args.alerts.webhook()?, retention: args.keep.retention() },
     };
-    // From here on a signal ends it in good order.
-    let mut shutdown = Shutdown::listen().map_err(|e| Failure::new(Exit::Failed, format!("listen for signals: {e}")))?;
+    // From here on, a signal causes a graceful shutdown.
+    let mut shutdown = Shutdown::listen().map_err(|e| Failure::new(Exit::Failed, format!("failed to install signal handlers: {e}")))?;
     let contexts = match &trust {
         Trust::Secret(_) => known_contexts()?,
         Trust::Tls(_) => None,
@@ -65,35 +65,38 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<Exit, Failure> {
     write_address(args.admin_file.as_deref(), running.admin)?;
     write_address(args.address_file.as_deref(), Some(running.address))?;
     print(&format!("listening on {address}"))?;
-    info!(address, store, "coordinator listens");
+    info!(address, store, "coordinator listening");
     tokio::select! {
         _ = shutdown.asked(Asked::ToLeave) => {}
         reason = running.failed() => {
-            let message = format!("{reason}; jobs go on when a coordinator starts again with --state {}", args.state.display());
+            let message = format!("{reason}; jobs resume when the coordinator is restarted with --state {}", args.state.display());
             return Err(Failure::new(Exit::LogStopped, message));
         }
     }
-    info!("asked to stop; jobs go on when a coordinator starts with the same state");
+    info!("shutting down; jobs resume when the coordinator is restarted with the same state directory");
     tokio::select! {
         stopped = running.stop() => stopped.map(|()| Exit::Done).map_err(Failure::from),
         _ = shutdown.asked(Asked::ToStop) => Ok(Exit::Interrupted),
     }
 }
 
+/// Writes `address` to `file`, if both are given.
 pub(super) fn write_address(file: Option<&Path>, address: Option<SocketAddr>) -> Result<(), Failure> {
     let (Some(file), Some(address)) = (file, address) else { return Ok(()) };
     write_private(file, format!("{address}\n").as_bytes())
-        .map_err(|e| Failure::new(Exit::Failed, format!("write the address file {}: {e}", file.display())))
+        .map_err(|e| Failure::new(Exit::Failed, format!("failed to write the address file {}: {e}", file.display())))
 }
 
 fn make_folder(folder: &Path) -> Result<(), Failure> {
     use std::os::unix::fs::DirBuilderExt as _;
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    made.map_err(|e| Failure::new(Exit::Failed, format!("create the state folder {}: {e}", folder.display())))
+    made.map_err(|e| Failure::new(Exit::Failed, format!("failed to create the state directory {}: {e}", folder.display())))
 }
 
-/// The secret of a cluster on loopback: given in the environment, or kept in the state folder, so that
-/// workers and watchers find the coordinator again when it is restarted.
+/// Returns the shared secret of a loopback cluster.
+///
+/// The secret comes from the environment or from the state directory. A new one is saved there, so that workers and
+/// clients can reconnect after a restart.
 fn secret(state: &Path) -> Result<Secret, Failure> {
     if let Some(secret) = environment("SHEAF_SECRET") {
         return Ok(Secret::given(secret));
@@ -105,18 +108,19 @@ fn secret(state: &Path) -> Result<Secret, Failure> {
     if file.exists() {
         return Ok(Secret::given(read_secret(&file)?));
     }
-    let secret = Secret::generate().map_err(|e| Failure::new(Exit::Failed, format!("draw a secret: {e}")))?;
+    let secret = Secret::generate().map_err(|e| Failure::new(Exit::Failed, format!("failed to generate a secret: {e}")))?;
     write_private(&file, secret.expose().as_bytes())
-        .map_err(|e| Failure::new(Exit::Failed, format!("write the secret {}: {e}", file.display())))?;
+        .map_err(|e| Failure::new(Exit::Failed, format!("failed to write the secret file {}: {e}", file.display())))?;
     Ok(secret)
 }
 
-/// The contexts of the user, with their file; none where a service has no folder of its own, as under systemd.
+/// Returns the path and contents of the user's context file, or `None` if there is no configuration directory, as under
+/// systemd.
 pub(super) fn known_contexts() -> Result<Option<(PathBuf, Contexts)>, Failure> {
     match context::path(&environment) {
         Ok(file) => context::read(&file).map(|contexts| Some((file, contexts))),
         Err(_) => {
-            info!("neither SHEAF_CONFIG_DIR nor HOME is set: no context is saved, callers need --secret-file");
+            info!("neither SHEAF_CONFIG_DIR nor HOME is set, so no context is saved; clients need --secret-file");
             Ok(None)
         }
     }

@@ -1,4 +1,4 @@
-//! `sheaf data generate`: seeded datasets of any size.
+//! Synthetic data generation: `sheaf data generate` writes seeded demo datasets of any size.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -10,7 +10,7 @@ use crate::cli::GenerateArgs;
 use crate::failure::Failure;
 use crate::render::{Look, Phase, Progress, facts};
 
-/// Writes a dataset and shows what it holds.
+/// Writes a dataset and prints a summary of it.
 pub fn generate(args: &GenerateArgs) -> Result<Exit, Failure> {
     let progress = if args.quiet { Progress::quiet() } else { Progress::stderr() };
     let usual = dataset(&args.name).map_err(|e| Failure::usage(format!("{e:#}")))?.rows;
@@ -26,7 +26,7 @@ pub fn generate(args: &GenerateArgs) -> Result<Exit, Failure> {
     print(&facts(&generated.facts, &Look::stdout()))
 }
 
-/// Generates with a bar for each table.
+/// Generates a dataset, with a progress bar for each table.
 pub fn with_progress(options: &GenerateOptions, progress: &Progress) -> anyhow::Result<Generated> {
     let dataset = dataset(&options.name)?;
     let bars = Bars { dataset: dataset.name, several: dataset.tables.len() > 1, progress, phase: Mutex::new(None) };
@@ -35,7 +35,7 @@ pub fn with_progress(options: &GenerateOptions, progress: &Progress) -> anyhow::
     Ok(generated)
 }
 
-/// The bar of the table that is being made.
+/// Shows a progress bar for the table that is being generated.
 struct Bars<'a> {
     dataset: &'static str,
     several: bool,
@@ -44,7 +44,8 @@ struct Bars<'a> {
 }
 
 impl Bars<'_> {
-    /// Nothing is half done while the lock is held: a panic elsewhere leaves the phase as it was.
+    /// Finishes the current progress bar. A poisoned lock is safe to use, because the value is only ever replaced as a
+    /// whole.
     fn end(&self) {
         if let Some(phase) = self.phase.lock().unwrap_or_else(PoisonError::into_inner).take() {
             phase.finish();

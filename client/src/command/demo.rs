@@ -1,4 +1,6 @@
-//! `sheaf demo`: data, job and result in one command, in a folder that the user can go on with.
+//! End-to-end demos: `sheaf demo` generates a dataset, writes its job file and runs the job.
+//!
+//! The files stay in a directory, so that the user can edit and rerun the job.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +13,7 @@ use crate::cli::{DemoArgs, FileArgs, Format, RootArgs, RunArgs};
 use crate::failure::Failure;
 use crate::render::Progress;
 
-/// The job of each dataset.
+/// The example job file of each dataset.
 const JOBS: &[(&str, &str)] = &[
     ("card-fraud", include_str!("../../../examples/card-fraud/job.yaml")),
     ("churn", include_str!("../../../examples/churn/job.yaml")),
@@ -39,7 +41,7 @@ pub async fn demo(args: DemoArgs) -> Result<Exit, Failure> {
     };
     let generated = tokio::task::spawn_blocking(move || with_progress(&options, &progress)).await;
     generated
-        .map_err(|e| Failure::new(Exit::Failed, format!("generating broke off: {e}")))?
+        .map_err(|e| Failure::new(Exit::Failed, format!("data generation failed: {e}")))?
         .map_err(|e| Failure::usage(format!("{e:#}")))?;
     let file = folder.join("job.yaml");
     write_job(dataset, &file)?;
@@ -58,7 +60,7 @@ pub async fn demo(args: DemoArgs) -> Result<Exit, Failure> {
     Ok(exit)
 }
 
-/// Where the dataset goes, so that each table lies in the folder of its name.
+/// Returns the output directory for the generator, chosen so that each table ends up in `data/TABLE`.
 fn out(data: &Path, dataset: &Dataset) -> PathBuf {
     match dataset.tables {
         [only] => data.join(only),
@@ -68,10 +70,11 @@ fn out(data: &Path, dataset: &Dataset) -> PathBuf {
 
 fn write_job(dataset: &Dataset, file: &Path) -> Result<(), Failure> {
     let job = JOBS.iter().find(|(name, _)| *name == dataset.name);
-    let (_, job) = job.ok_or_else(|| Failure::new(Exit::Failed, format!("there is no job for {}", dataset.name)))?;
-    std::fs::write(file, job).map_err(|e| Failure::new(Exit::Failed, format!("write {}: {e}", file.display())))
+    let (_, job) = job.ok_or_else(|| Failure::new(Exit::Failed, format!("no demo job for dataset {}", dataset.name)))?;
+    std::fs::write(file, job).map_err(|e| Failure::new(Exit::Failed, format!("failed to write {}: {e}", file.display())))
 }
 
+/// Returns the commands to suggest after a successful demo.
 fn next(dataset: &Dataset, folder: &Path, file: &Path) -> String {
     let (name, table, folder, file) = (dataset.name, dataset.tables[0], folder.display(), file.display());
     format!(

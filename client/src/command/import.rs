@@ -1,4 +1,4 @@
-//! `sheaf models import`: a model of another library becomes a version in the registry.
+//! Model import: `sheaf models import` registers a model from XGBoost, LightGBM, ONNX or another Sheaf registry.
 
 use std::path::Path;
 
@@ -16,21 +16,21 @@ use super::{print, print_json, setup};
 use crate::cli::{Format, ImportArgs};
 use crate::failure::Failure;
 
-/// Largest file that is read.
+/// Maximum size of a model file.
 const MOST_BYTES: u64 = 8 << 30;
 
-/// Takes in a model.
+/// Imports a model file and publishes it as a new version.
 pub async fn import(args: ImportArgs) -> Result<Exit, Failure> {
     let shown = args.file.display();
     let size = std::fs::metadata(&args.file).map_err(|e| Failure::usage(format!("{shown}: {e}")))?.len();
     if size > MOST_BYTES {
-        return Err(Failure::usage(format!("{shown} has {size} bytes; models of up to {MOST_BYTES} can be imported")));
+        return Err(Failure::usage(format!("{shown} is {size} bytes, which exceeds the import limit of {MOST_BYTES} bytes")));
     }
     let bytes = std::fs::read(&args.file).map_err(|e| Failure::usage(format!("{shown}: {e}")))?;
     let name = args.name.clone().unwrap_or_else(|| named(&args.file));
     if !is_registry_name(&name) {
         return Err(Failure::usage(format!(
-            "`{name}` cannot be a name in the registry\n  hint: say one by --name: a-z, 0-9, `.`, `_` and `-`, starting with a letter or digit"
+            "`{name}` is not a valid model name\n  hint: choose one with --name, using a-z, 0-9, `.`, `_` and `-` and starting with a letter or digit"
         )));
     }
     let store = setup::store(&args.store)?;
@@ -69,7 +69,7 @@ pub async fn import(args: ImportArgs) -> Result<Exit, Failure> {
             let columns = pipeline.inputs.len();
             let notes: String = imported.notes.iter().map(|note| format!("note: {note}\n")).collect();
             print(&format!(
-                "{name}@{version}: {}, {task}, {columns} columns\n{notes}score rows: sheaf predict {name}@{version} --input ROWS --to DIR",
+                "{name}@{version}: {}, {task}, {columns} columns\n{notes}to predict: sheaf predict {name}@{version} --input ROWS --to DIR",
                 imported.library
             ))
         }
@@ -97,16 +97,16 @@ fn read_options(args: &ImportArgs) -> Result<Said, Failure> {
     Ok(Said { target: args.target.clone(), missing: args.missing, ..said })
 }
 
-/// What is said of a model that another registry had.
+/// Prints the result of importing a model from another Sheaf registry.
 fn taken(args: &ImportArgs, record: &Record) -> Result<Exit, Failure> {
     let (name, version) = (record.name.clone().unwrap_or_default(), record.version.unwrap_or_default());
     match args.output {
         Format::Json => print_json(&json!({"name": name, "version": version, "sha256": record.sha256, "library": "Sheaf"})),
-        Format::Table => print(&format!("{name}@{version}: as it was trained, with its job and its metrics")),
+        Format::Table => print(&format!("{name}@{version}: imported unchanged, with its job and metrics")),
     }
 }
 
-/// A registry name from the file's.
+/// Derives a valid model name from a file name.
 fn named(file: &Path) -> String {
     let stem = file.file_stem().map(|stem| stem.to_string_lossy().to_lowercase()).unwrap_or_default();
     let allowed = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };

@@ -1,4 +1,4 @@
-//! `sheaf init`: looks at files and proposes a job file for them.
+//! Job file scaffolding: `sheaf init` profiles data files and generates a starter job file.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
@@ -22,16 +22,16 @@ use crate::failure::Failure;
 use crate::proposal::{self, ColumnFacts, Facts, Joined, MOST_CLASSES, Target};
 use crate::render::escape::escape_value;
 
-/// Columns whose values are counted; more would take longer than a look should.
+/// Maximum number of columns to compute statistics for, which keeps the command fast on wide tables.
 const MOST_COUNTED: usize = 400;
-/// Table names that a job may not use, and words of SQL.
+/// Names that cannot be table names: those reserved in job files, and SQL keywords.
 const TAKEN: [&str; 9] = ["prepared", "predictions", "features", "table", "select", "order", "group", "from", "where"];
 
-/// Writes the job file.
+/// Inspects the input tables and writes a job file for them.
 pub async fn init(args: InitArgs) -> Result<Exit, Failure> {
     let to_file = args.to != "-";
     if to_file && Path::new(&args.to).exists() {
-        return Err(Failure::usage(format!("{} is there already: name another file by --to, or remove it", args.to)));
+        return Err(Failure::usage(format!("{} already exists; remove it, or choose another file with --to", args.to)));
     }
     let mut looks = Vec::new();
     for path in &args.paths {
@@ -51,7 +51,7 @@ pub async fn init(args: InitArgs) -> Result<Exit, Failure> {
         looked.warnings.iter().for_each(|warning| print_warning(warning));
         looks.push(looked);
     }
-    // The rows to learn from are those of the longest table; the others say more about them.
+    // The table with the most rows is the training table. The others are joined to it.
     let longest = (0..looks.len()).max_by_key(|at| (looks[*at].facts.rows, usize::MAX - at)).unwrap_or_default();
     let main = looks.swap_remove(longest);
     if main.facts.rows == 0 {
@@ -74,14 +74,14 @@ pub async fn init(args: InitArgs) -> Result<Exit, Failure> {
         print!("{text}");
         return Ok(Exit::Done);
     }
-    std::fs::write(&args.to, &text).map_err(|e| Failure::new(Exit::Failed, format!("write {}: {e}", args.to)))?;
+    std::fs::write(&args.to, &text).map_err(|e| Failure::new(Exit::Failed, format!("failed to write {}: {e}", args.to)))?;
     let outside = args.paths.iter().filter_map(|path| outside(path, &args.to));
     let roots: String = outside.map(|root| format!(" --allow-root {root}")).collect();
-    println!("{text}\nwritten to {}\n\nnext\n  sheaf plan {0}{roots}\n  sheaf run {0}{roots}", args.to);
+    println!("{text}\nwritten to {}\n\nnext steps\n  sheaf plan {0}{roots}\n  sheaf run {0}{roots}", args.to);
     Ok(Exit::Done)
 }
 
-/// The folder that has to be allowed, where a path does not lie below that of the job file.
+/// Returns the directory to pass to `--allow-root` if `path` is outside the directory of the job file `to`.
 fn outside(path: &str, to: &str) -> Option<String> {
     let job = setup::absolute(Path::new(to).parent()?.to_str().filter(|folder| !folder.is_empty()).unwrap_or(".")).ok()?;
     let path = setup::absolute(path).ok()?;
@@ -89,7 +89,7 @@ fn outside(path: &str, to: &str) -> Option<String> {
     (!Path::new(&path).starts_with(job.trim_end_matches('/'))).then(|| root.display().to_string())
 }
 
-/// A table that was looked at.
+/// An input table with its column statistics.
 struct Looked {
     facts: Facts,
     table: Table,
@@ -99,6 +99,7 @@ struct Looked {
 }
 
 impl Looked {
+    /// Inspects the table at `path`, and gives it a name that differs from those of the tables in `before`.
     async fn at(path: &str, csv: CsvOptions, before: &[Looked]) -> Result<Self, Failure> {
         let place = setup::absolute(path)?;
         let roots: Vec<_> = root_of(&place).into_iter().filter(|root| is_remote(&place) || root.is_dir()).collect();
@@ -114,7 +115,7 @@ impl Looked {
         Ok(looked)
     }
 
-    /// Rows of an answer.
+    /// Runs a query in this process, with the table registered as `t`.
     async fn ask(&self, sql: String) -> Result<Vec<RecordBatch>, Failure> {
         let partitions = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
         let local = Local::new(self.stores.clone(), LocalOptions { partitions, memory_bytes: None });
@@ -135,7 +136,7 @@ impl Looked {
         Ok(batches)
     }
 
-    /// Numbers of the first row of an answer.
+    /// Runs a query and returns its first row as integers.
     async fn numbers(&self, sql: String) -> Result<Vec<u64>, Failure> {
         let batches = self.ask(sql).await?;
         let Some(row) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(Vec::new()) };
@@ -144,7 +145,7 @@ impl Looked {
         row.columns().iter().map(number).collect::<Result<_, _>>().map_err(|e| Failure::new(Exit::Failed, e.to_string()))
     }
 
-    /// Counts values, and how many of them differ, in one pass.
+    /// Computes the non-null count and approximate distinct count of the columns in one pass.
     async fn count(&mut self, columns: Vec<ColumnInfo>, has_header: bool) -> Result<(), Failure> {
         let may_repeat_name = |kind: &str| has_header && kind.contains("utf8");
         let is_time = |kind: &str| kind.starts_with("timestamp");
@@ -190,7 +191,7 @@ impl Looked {
         Ok(matches!(counts[..], [distinct, rows] if distinct == rows))
     }
 
-    /// What is learnt: as the user says, or says when he is asked; else a guess.
+    /// Determines the target column from `--target`, else by prompting on a terminal, else by guessing.
     async fn target(&self, given: Option<String>) -> Result<Target, Failure> {
         let names: Vec<&str> = self.facts.columns.iter().map(|column| column.name.as_str()).collect();
         let likely = proposal::likely_target(&self.facts);
@@ -200,10 +201,10 @@ impl Looked {
         };
         let is_guess = given.is_none() && asked.is_none();
         let Some(name) = given.or(asked).or_else(|| likely.map(str::to_owned)) else {
-            return Err(Failure::usage(format!("which column is to be learnt? Say --target, one of: {}", names.join(", "))));
+            return Err(Failure::usage(format!("could not guess the target column; specify it with --target, one of: {}", names.join(", "))));
         };
         if !names.contains(&name.as_str()) {
-            return Err(Failure::usage(format!("{} has no column `{name}`; it has: {}", self.facts.path, names.join(", "))));
+            return Err(Failure::usage(format!("{} has no column `{name}`; available columns: {}", self.facts.path, names.join(", "))));
         }
         let column = name.replace('"', "\"\"");
         let most = MOST_CLASSES + 1;
@@ -222,7 +223,7 @@ impl Looked {
         Ok(Target { name, is_guess, classes })
     }
 
-    /// A column that the other table has, too, and that has each value once here.
+    /// Returns a join key: a column that `main` also has and that is unique in this table.
     async fn common(&self, main: &Facts, target: &str) -> Result<Option<String>, Failure> {
         for column in &self.facts.columns {
             let same = |other: &&ColumnFacts| other.name == column.name && other.kind == column.kind && column.name != target;
@@ -234,10 +235,10 @@ impl Looked {
     }
 }
 
-/// Asks on the terminal; nothing is what the guess says.
+/// Prompts for the target column. An empty reply accepts the guess `likely`.
 fn asked(names: &[&str], likely: Option<&str>) -> Option<String> {
     let guess = likely.map_or_else(String::new, |name| format!(" [{}]", escape_value(name)));
-    eprint!("columns: {}\nWhich column is to be learnt?{guess} ", escape_value(&names.join(", ")));
+    eprint!("columns: {}\nTarget column{guess}: ", escape_value(&names.join(", ")));
     std::io::stderr().flush().ok()?;
     let mut line = String::new();
     std::io::stdin().read_line(&mut line).ok()?;
@@ -247,7 +248,7 @@ fn asked(names: &[&str], likely: Option<&str>) -> Option<String> {
     }
 }
 
-/// A table name from a path: what SQL reads without quotes.
+/// Derives a table name from a path. The name is a valid unquoted SQL identifier and is not in `taken`.
 fn table_name(path: &str, taken: &[&str]) -> String {
     let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or(path);
     let stem = last.split('.').find(|part| !part.is_empty()).unwrap_or(last).to_lowercase();

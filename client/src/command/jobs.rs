@@ -1,4 +1,4 @@
-//! `sheaf jobs`: what the cluster's jobs are and were, and what is to become of them.
+//! Job management: `sheaf jobs list`, `show`, `report`, `logs` and `cancel`.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -22,10 +22,10 @@ use crate::render::queries::{question_card, question_json, question_table, stage
 use crate::render::{Look, Progress};
 use crate::watch::{follow, interrupted, reconnect};
 
-/// Lines remembered so that none is printed twice; the coordinator keeps fewer.
+/// Number of log lines remembered for deduplication after a reconnect. The coordinator retains fewer than this.
 const REMEMBERED: usize = 20_000;
 
-/// Levels of log lines, least first.
+/// Log levels in order of increasing severity.
 const LEVELS: [&str; 5] = ["trace", "debug", "info", "warn", "error"];
 
 /// Lists jobs.
@@ -50,7 +50,7 @@ pub async fn list(args: JobsListArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// Explains a job or a question.
+/// Shows the details of a job or an ad-hoc query.
 pub async fn show(args: ShowJobArgs) -> Result<Exit, Failure> {
     let mut client = connect(&place(&args.ask.connect)?).await?;
     let answer = client.get_job(v1::GetJobRequest { job: args.job.clone() }).await?.into_inner();
@@ -66,7 +66,7 @@ pub async fn show(args: ShowJobArgs) -> Result<Exit, Failure> {
     match args.ask.output {
         Format::Json => {
             let mut value = job_json(&job);
-            // What is there while it runs; once it has ended its result has the same.
+            // A running job reports its stage timings directly. A finished job has them in its result.
             value["work"] = json!(work.or_else(|| result.as_ref()?.work.clone()));
             value["result"] = json!(result);
             print_json(&value)
@@ -75,7 +75,7 @@ pub async fn show(args: ShowJobArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// Writes a job's report.
+/// Writes a job's HTML report.
 pub async fn report(args: ReportArgs) -> Result<Exit, Failure> {
     let mut client = connect(&place(&args.connect)?).await?;
     let job = get(&mut client, &args.job).await?;
@@ -87,7 +87,7 @@ pub async fn report(args: ReportArgs) -> Result<Exit, Failure> {
     print(&format!("wrote {}", file.display()))
 }
 
-/// Prints log lines; followed ones through restarts of the coordinator.
+/// Prints a job's log. With `--follow`, it reconnects if the coordinator restarts.
 pub async fn logs(args: LogsArgs) -> Result<Exit, Failure> {
     tokio::select! {
         biased;
@@ -106,21 +106,21 @@ async fn print_lines(args: &LogsArgs) -> Result<Exit, Failure> {
             v1::GetJobLogRequest { job: job.clone(), follow: args.follow, tail: printer.tail(), trace: args.level == "trace" };
         let lost = match attend(&mut client, request, &mut printer).await {
             Ok(true) => return Ok(Exit::Done),
-            Ok(false) => "it ended the stream of lines".to_owned(),
+            Ok(false) => "it closed the log stream".to_owned(),
             Err(Gone::Lost(status)) if args.follow => status.message().to_owned(),
             Err(Gone::Lost(status)) => return Err(status.into()),
             Err(Gone::Failed(failure)) => return Err(failure),
         };
-        eprintln!("the coordinator at {} is gone ({lost}); reconnecting", place.target.address);
+        eprintln!("lost the connection to the coordinator at {} ({lost}); reconnecting", place.target.address);
         client = reconnect(&place, &lost).await?;
     }
 }
 
-/// Why there are no more lines.
+/// The reason why a log stream stopped.
 enum Gone {
-    /// The connection broke.
+    /// A transient connection failure.
     Lost(tonic::Status),
-    /// Trying again does not help.
+    /// A permanent failure that retrying cannot fix.
     Failed(Failure),
 }
 
@@ -130,7 +130,7 @@ impl From<tonic::Status> for Gone {
     }
 }
 
-/// Prints what one connection tells. False if lines are to come that it does not tell any more.
+/// Prints the log lines of one connection. Returns false if the stream closed while the followed job is still active.
 async fn attend(client: &mut Client, request: v1::GetJobLogRequest, printer: &mut Printer) -> Result<bool, Gone> {
     let (job, follow) = (request.job.clone(), request.follow);
     let mut lines = client.get_job_log(request).await?.into_inner();
@@ -144,7 +144,7 @@ async fn attend(client: &mut Client, request: v1::GetJobLogRequest, printer: &mu
     Ok(!matches!(job.state.as_str(), "queued" | "running"))
 }
 
-/// Prints lines of some levels, each once.
+/// Prints log lines at or above a minimum level, skipping duplicates.
 struct Printer {
     least: usize,
     output: Format,
@@ -158,13 +158,13 @@ impl Printer {
         Self { least, output: args.output, tail: args.tail, said: BTreeSet::new() }
     }
 
-    /// How many of the newest lines to ask for: once connected again, all that were missed.
+    /// Returns the number of recent lines to request. After a reconnect it is 0 (all), so that no line is missed.
     fn tail(&self) -> u32 {
         if self.said.is_empty() { self.tail } else { 0 }
     }
 
     fn print(&mut self, line: v1::LogLine) -> Result<(), Failure> {
-        // Connected again, all lines come again; those before the first that was printed were not asked for.
+        // After a reconnect the whole log is sent again. Skip the lines that `--tail` excluded the first time.
         let early = self.tail > 0 && self.said.first().is_some_and(|(first, _)| line.time_ms < *first);
         if early || !self.said.insert((line.time_ms, line.text.clone())) {
             return Ok(());
@@ -182,14 +182,14 @@ impl Printer {
     }
 }
 
-/// Cancels a job or a question.
+/// Cancels a job or an ad-hoc query.
 pub async fn cancel(args: CancelArgs) -> Result<Exit, Failure> {
     let place = place(&args.ask.connect)?;
     let mut client = connect(&place).await?;
     let answer = client.cancel_job(v1::CancelJobRequest { job: args.job.clone() }).await?.into_inner();
     let (job, was) = (answer.job, answer.state);
     let over = !matches!(was.as_str(), "queued" | "running");
-    let kind = if answer.question { "question" } else { "job" };
+    let kind = if answer.question { "query" } else { "job" };
     let now = if !over && answer.question {
         "cancelled".to_owned()
     } else if !over && args.wait {
@@ -201,7 +201,7 @@ pub async fn cancel(args: CancelArgs) -> Result<Exit, Failure> {
     };
     match args.ask.output {
         Format::Json => print_json(&json!({"job": job, "was": was, "state": now, "cancelling": !over})),
-        Format::Table if over => print(&format!("{kind} {job} had {was} already")),
+        Format::Table if over => print(&format!("{kind} {job} has already ended ({was})")),
         Format::Table if args.wait || answer.question => print(&format!("{kind} {job}: {now}")),
         Format::Table => print(&format!("job {job} is being cancelled")),
     }
@@ -214,25 +214,25 @@ async fn get(client: &mut Client, job: &str) -> Result<v1::JobSummary, Failure> 
 
 fn job_of(answer: v1::GetJobResponse, job: &str) -> Result<v1::JobSummary, Failure> {
     if answer.question.is_some() {
-        return Err(Failure::usage(format!("{job} is a question, not a job: it can be shown and cancelled")));
+        return Err(Failure::usage(format!("{job} is an ad-hoc query, not a job; queries can only be shown or cancelled")));
     }
-    answer.job.ok_or_else(|| Failure::new(Exit::Failed, format!("the coordinator said nothing of job {job}")))
+    answer.job.ok_or_else(|| Failure::new(Exit::Failed, format!("the coordinator returned no information for job {job}")))
 }
 
 fn result_of(job: &v1::JobSummary) -> Result<Option<JobResult>, Failure> {
     parsed(&job.result, &job.job)
 }
 
-/// JSON that the coordinator sent; nothing for an empty text.
+/// Parses a JSON field of a job summary. Returns `None` for an empty string.
 fn parsed<T: DeserializeOwned>(text: &str, job: &str) -> Result<Option<T>, Failure> {
     if text.is_empty() {
         return Ok(None);
     }
     let value = serde_json::from_str(text);
-    value.map(Some).map_err(|e| Failure::new(Exit::Failed, format!("read what the coordinator says of job {job}: {e}")))
+    value.map(Some).map_err(|e| Failure::new(Exit::Failed, format!("failed to parse the coordinator's response for job {job}: {e}")))
 }
 
-/// A job for programs.
+/// Returns a job summary as JSON.
 pub fn job_json(job: &v1::JobSummary) -> Value {
     let time = |ms: u64| if ms == 0 { Value::Null } else { json!(ms) };
     let text = |text: &str| if text.is_empty() { Value::Null } else { json!(text) };
@@ -289,7 +289,7 @@ fn line_json(line: &v1::LogLine) -> Value {
     })
 }
 
-/// A kind of failure in a word.
+/// Returns the JSON name of a failure kind.
 fn kind_name(kind: v1::FailKind) -> &'static str {
     match kind {
         v1::FailKind::Unspecified => "",

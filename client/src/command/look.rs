@@ -1,5 +1,7 @@
-//! `sheaf data head` and `sheaf data schema`: rows and columns of any table that a job can read, and what a job makes of
-//! them, in this process.
+//! Data preview: `sheaf data head` and `sheaf data schema`.
+//!
+//! Shows the rows or columns of any table that a job can read, or of a job's prepared data or features. Runs in this
+//! process, without a cluster.
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -25,10 +27,10 @@ use crate::failure::Failure;
 use crate::render::escape::{escape_message, escape_value};
 use crate::render::{Align, Look, format, table};
 
-/// Prepared rows over whose training rows the steps of a look are fitted, unless another number is asked for.
+/// Default for `--fit-rows`: feature steps are fitted on the training rows among this many prepared rows.
 const FIT_ROWS: u64 = 100_000;
 
-/// Bytes of the longest JSON that is looked at for a job.
+/// Maximum size of a JSON file that is checked for being a job file.
 const MOST_JOB_BYTES: usize = 1 << 20;
 
 /// Shows the first rows.
@@ -44,7 +46,7 @@ pub async fn head(args: HeadArgs) -> Result<Exit, Failure> {
             let head = inspect::head(&data.stores, &table, args.rows as usize).await.map_err(|e| data.show(e))?;
             if !head.unreadable.is_empty() {
                 let names: Vec<_> = head.unreadable.iter().map(|c| format!("{} ({})", c.name, c.kind)).collect();
-                eprintln!("left out, as no query can read them: {}", escape_value(&names.join(", ")));
+                eprintln!("omitted columns with unsupported types: {}", escape_value(&names.join(", ")));
             }
             head.rows
         }
@@ -55,6 +57,7 @@ pub async fn head(args: HeadArgs) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
+/// Writes all rows to `writer` and returns their number.
 async fn pour(rows: &mut QueryRows, answer: &mut Answer, data: &Data) -> Result<u64, Failure> {
     answer.start(&rows.schema)?;
     let mut count = 0;
@@ -65,7 +68,7 @@ async fn pour(rows: &mut QueryRows, answer: &mut Answer, data: &Data) -> Result<
     Ok(count)
 }
 
-/// Shows the columns.
+/// Shows the columns and their types.
 pub async fn schema(args: DataSchemaArgs) -> Result<Exit, Failure> {
     let data = Data::open(&args.look)?;
     match stage(&args.after)? {
@@ -91,7 +94,7 @@ pub async fn schema(args: DataSchemaArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// Shows the columns after a stage.
+/// Prints the columns of a job's prepared data or features.
 fn columns(args: &DataSchemaArgs, columns: &[StageColumn], features: Option<&Features>) -> Result<Exit, Failure> {
     match args.output {
         Format::Json => {
@@ -121,26 +124,26 @@ fn stage_columns(columns: &[StageColumn], look: &Look) -> String {
     table(look, &heads, &columns.iter().map(line).collect::<Vec<_>>())
 }
 
-/// The stage that is asked for.
+/// Returns the requested stage, after checking that `--fit-rows` applies to it.
 fn stage(after: &AfterArgs) -> Result<Option<Stage>, Failure> {
     match (after.stage, after.fit_rows) {
         (Some(Stage::Features), _) | (_, None) => Ok(after.stage),
-        (_, Some(_)) => Err(Failure::usage("--fit-rows is for --after features: no step is fitted before it")),
+        (_, Some(_)) => Err(Failure::usage("--fit-rows can only be used with --after features")),
     }
 }
 
-/// The feature matrix of some rows.
+/// The feature matrix of a job's first rows.
 struct Features(FeatureLook);
 
 impl Features {
-    /// The first rows of it; tells over which rows its steps were fitted.
+    /// Returns the first rows of the matrix, and reports which rows the steps were fitted on.
     fn rows(&self, rows: usize, data: &Data) -> Result<QueryRows, Failure> {
         let rows = self.0.head(rows).map_err(|e| data.show_look(e))?;
         self.tell();
         Ok(rows)
     }
 
-    /// Tells over which rows the steps were fitted, and what deserves attention.
+    /// Prints which rows the steps were fitted on, and any warnings, to standard error.
     fn tell(&self) {
         eprintln!("{}", fitted_over(&self.0.fitted));
         self.0.warnings.iter().for_each(|warning| print_warning(warning));
@@ -150,16 +153,16 @@ impl Features {
 fn fitted_over(fitted: &FittedOver) -> String {
     let rows = format::count(fitted.rows);
     match (fitted.training_rows, fitted.more) {
-        (None, _) => "no step had to be fitted".to_owned(),
-        (Some(training), false) => format!("steps fitted over all {} training rows", format::count(training)),
+        (None, _) => "no feature step needed fitting".to_owned(),
+        (Some(training), false) => format!("steps fitted on all {} training rows", format::count(training)),
         (Some(training), true) => format!(
-            "steps fitted over the {} training rows among the first {rows} prepared rows (--fit-rows); the job takes all",
+            "steps fitted on the {} training rows among the first {rows} prepared rows (--fit-rows); the job uses all rows",
             format::count(training)
         ),
     }
 }
 
-/// The table as text: what its files are, then a line a column.
+/// Renders a table's format and size, followed by one line per column.
 fn described(path: &str, info: &TableInfo, look: &Look) -> String {
     let kind = info.format.title();
     let many = |n: u64, what: &str| format!("{} {what}{}", format::count(n), if n == 1 { "" } else { "s" });
@@ -167,21 +170,21 @@ fn described(path: &str, info: &TableInfo, look: &Look) -> String {
     facts.extend(info.row_groups.map(|groups| many(groups as u64, "row group")));
     let heads = [("column", Align::Whole), ("type", Align::Left), ("nulls", Align::Right)];
     let line = |column: &inspect::ColumnInfo| {
-        let kind = if column.readable { column.kind.clone() } else { format!("{} (no query can read it)", column.kind) };
+        let kind = if column.readable { column.kind.clone() } else { format!("{} (unsupported SQL type)", column.kind) };
         vec![column.name.clone(), kind, column.nulls.map_or_else(|| "?".to_owned(), format::count)]
     };
     let lines: Vec<_> = info.columns.iter().map(line).collect();
     format!("{path}\n{}\n\n{}", facts.join(", "), table(look, &heads, &lines))
 }
 
-/// What is looked at.
+/// The data to preview, with the object stores to read it from.
 struct Data {
     stores: Stores,
     source: Source,
 }
 
 enum Source {
-    /// A table by its path.
+    /// A table given by its path.
     Path(Box<Table>),
     /// A job file.
     Job(Box<Loaded>),
@@ -194,7 +197,7 @@ impl Data {
         Ok(Self { stores: setup::stores(setup::read_options(&roots)?)?, source })
     }
 
-    /// The table that is meant; `choices` says how one is chosen.
+    /// Returns the selected table. `choices` lists the flags that select one, for the error message.
     fn table(&self, name: Option<&str>, choices: &str) -> Result<Table, Failure> {
         let loaded = match &self.source {
             Source::Path(table) => return Ok(table.as_ref().clone()),
@@ -204,49 +207,49 @@ impl Data {
         let names = || tables.iter().map(|table| table.name.as_str()).collect::<Vec<_>>().join(", ");
         let table = match (name, tables.as_slice()) {
             (None, [only]) => only,
-            (None, _) => return Err(Failure::usage(format!("the job has several tables: give {choices} ({})", names()))),
+            (None, _) => return Err(Failure::usage(format!("the job has several tables; specify {choices} ({})", names()))),
             (Some(name), _) => tables
                 .iter()
                 .find(|table| table.name == name)
-                .ok_or_else(|| Failure::usage(format!("the job has no table `{name}`; it has {}", names())))?,
+                .ok_or_else(|| Failure::usage(format!("the job has no table `{name}`; available tables: {}", names())))?,
         };
         if table.sql.is_some() {
             let hint =
-                format!("ask for it: sheaf sql \"SELECT * FROM {} LIMIT …\", or look at the tables that it reads", table.name);
-            let error = JobError::at(format!("tables.{}", table.name), "a view has no files to look at").hint(hint);
+                format!("query it with sheaf sql \"SELECT * FROM {} LIMIT …\", or preview the tables that it reads", table.name);
+            let error = JobError::at(format!("tables.{}", table.name), "cannot preview a view because it has no files").hint(hint);
             return Err(self.show(error.into()));
         }
         Ok(table.clone())
     }
 
-    /// The job as if it were submitted now, and the time.
+    /// Returns the job with `$now` fixed to the current time, and that time in nanoseconds.
     fn job(&self) -> Result<(Job, i64), Failure> {
         let Source::Job(loaded) = &self.source else {
-            return Err(Failure::usage("--after is for job files: data by its path has no stages"));
+            return Err(Failure::usage("--after can only be used with a job file"));
         };
         let (mut job, now_ns) = (loaded.file.job.clone(), setup::now_ns());
         pin_now(&mut job, now_ns);
         Ok((job, now_ns))
     }
 
-    /// One part, so that the first rows of a file come first.
+    /// Returns an in-process query runner with one partition, so that rows come in file order.
     fn local(&self) -> Local {
         Local::new(self.stores.clone(), LocalOptions { partitions: NonZeroUsize::MIN, memory_bytes: None })
     }
 
-    /// The first prepared rows of the job.
+    /// Returns the job's first prepared rows.
     async fn prepared(&self, rows: u32) -> Result<QueryRows, Failure> {
         let (job, now_ns) = self.job()?;
         self.local().prepared(&job, now_ns, Some(u64::from(rows))).await.map_err(|e| self.show(e))
     }
 
-    /// The prepared columns of the job.
+    /// Returns the columns of the job's prepared data.
     async fn prepared_columns(&self) -> Result<Vec<StageColumn>, Failure> {
         let (job, now_ns) = self.job()?;
         look::prepared_columns(&self.stores, &job, now_ns).await.map_err(|e| self.show_look(e))
     }
 
-    /// The feature matrix of the job's first rows.
+    /// Fits the feature steps on the job's first rows.
     async fn features(&self, after: &AfterArgs) -> Result<Features, Failure> {
         let (job, now_ns) = self.job()?;
         let most = Some(after.fit_rows.unwrap_or(FIT_ROWS)).filter(|most| *most > 0);
@@ -262,7 +265,7 @@ impl Data {
         }
     }
 
-    /// Errors of a job are shown at their place in its file.
+    /// Converts an error to a command error. For a job file, it prints the location in the file.
     fn show(&self, error: DataError) -> Failure {
         match &self.source {
             Source::Job(loaded) => loaded.show(Fault::from(error)),
@@ -271,7 +274,7 @@ impl Data {
     }
 }
 
-/// Whether a path is a job file. Records may be JSON, too: those of a job have a `version`.
+/// Returns true if `path` is a job file. A JSON file may also hold data, so it must have a `version` key.
 pub(super) fn is_job(path: &str) -> bool {
     let says_version = || {
         let text = std::fs::read(path).ok().filter(|text| text.len() <= MOST_JOB_BYTES)?;
@@ -279,7 +282,7 @@ pub(super) fn is_job(path: &str) -> bool {
     };
     match Path::new(path).extension().and_then(|ending| ending.to_str()) {
         Some("yaml" | "yml") => true,
-        // A job file that is not there is missed as one; a URL or a glob is none.
+        // Treat a missing local file as a job file, so that the error calls it one. URLs and globs are data.
         Some("json") => says_version().is_some() || !(path.contains("://") || path.contains('*') || Path::new(path).exists()),
         _ => false,
     }
@@ -288,7 +291,7 @@ pub(super) fn is_job(path: &str) -> bool {
 fn job(args: &LookArgs) -> Result<(Source, Vec<PathBuf>), Failure> {
     let plain = args.text.options() == CsvOptions::default();
     if !plain {
-        return Err(Failure::usage("a job file says itself how its text is written: leave --delimiter and its like out"));
+        return Err(Failure::usage("CSV options such as --delimiter cannot be used with a job file; set them under `tables.NAME.csv` instead"));
     }
     let loaded = setup::load(&FileArgs { file: PathBuf::from(&args.path), set: args.set.clone(), table: Vec::new() })?;
     let roots = vec![loaded.folder.clone()];
@@ -297,7 +300,7 @@ fn job(args: &LookArgs) -> Result<(Source, Vec<PathBuf>), Failure> {
 
 fn files(args: &LookArgs) -> Result<(Source, Vec<PathBuf>), Failure> {
     if args.table.is_some() || !args.set.is_empty() {
-        return Err(Failure::usage("--table and --set are for job files (.yaml, .yml, .json): data has its path"));
+        return Err(Failure::usage("--table and --set can only be used with a job file (.yaml, .yml, .json)"));
     }
     let path = setup::absolute(&args.path)?;
     let roots = root_of(&path).into_iter().filter(|root| is_remote(&path) || root.is_dir()).collect();
@@ -315,10 +318,10 @@ mod tests {
     #[test]
     fn it_is_said_what_steps_were_fitted_over() {
         let text = |training_rows, more| fitted_over(&FittedOver { rows: 100_000, training_rows, more });
-        assert_eq!(text(None, true), "no step had to be fitted");
-        assert_eq!(text(Some(80_123), false), "steps fitted over all 80,123 training rows");
+        assert_eq!(text(None, true), "no feature step needed fitting");
+        assert_eq!(text(Some(80_123), false), "steps fitted on all 80,123 training rows");
         let first =
-            "steps fitted over the 80,123 training rows among the first 100,000 prepared rows (--fit-rows); the job takes all";
+            "steps fitted on the 80,123 training rows among the first 100,000 prepared rows (--fit-rows); the job uses all rows";
         assert_eq!(text(Some(80_123), true), first);
     }
 
@@ -348,7 +351,7 @@ mod tests {
             "-------------------------------------------------\n",
             " id       int64                                0\n",
             " amount   float64                         12,345\n",
-            " raw      binary (no query can read it)        ?\n",
+            " raw      binary (unsupported SQL type)        ?\n",
         );
         let text = described("/data/t.parquet", &info, &Look::plain(80));
         assert_eq!(text, expected, "\n{text}");

@@ -1,4 +1,6 @@
-//! Commands: a file each. Each gives an exit code or a failure; only this file prints failures.
+//! Command dispatch, with one module per command.
+//!
+//! Each command returns an exit code or an error. Errors are printed only here.
 
 mod again;
 mod aliases;
@@ -47,7 +49,7 @@ use crate::failure::Failure;
 use crate::render::Look;
 use crate::render::escape::{escape_message, escape_styled};
 
-/// Runs a command to its exit code.
+/// Runs a command, prints its error if it fails, and returns the exit code.
 pub fn dispatch(cli: Cli) -> Exit {
     telemetry::init(log_level(&cli.command), cli.log_format);
     match execute(cli.command) {
@@ -61,12 +63,14 @@ pub fn dispatch(cli: Cli) -> Exit {
     }
 }
 
-/// What is logged without `SHEAF_LOG`: servers say what they do, workers of a run only what goes wrong.
+/// Returns the log filter to use when `SHEAF_LOG` is not set.
+///
+/// Servers log at `info`, workers of an embedded cluster log only problems, and client commands log nothing.
 fn log_level(command: &Command) -> &'static str {
     match command {
         // Workers of an embedded cluster share the user's terminal, where spilling explains why a job is slow.
         Command::Worker(_) if std::env::var_os(STORES_VARIABLE).is_some() => "error,sheaf_worker::shard_state=warn",
-        // Consensus tells of every vote.
+        // openraft logs every vote at `info`.
         Command::Worker(_) | Command::Coordinator(_) | Command::Serve(_) => "info,openraft=warn",
         _ => "off",
     }
@@ -127,6 +131,7 @@ fn execute(command: Command) -> Result<Exit, Failure> {
     }
 }
 
+/// Runs an async command on a runtime with two threads.
 fn wait<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     wait_on(2, future)
 }
@@ -141,13 +146,13 @@ fn wait_on<T>(threads: usize, future: impl Future<Output = Result<T, Failure>>) 
         .thread_stack_size(THREAD_STACK_BYTES)
         .enable_all()
         .build();
-    let runtime = runtime.map_err(|e| Failure::new(Exit::Failed, format!("start the runtime: {e}")))?;
+    let runtime = runtime.map_err(|e| Failure::new(Exit::Failed, format!("failed to start the async runtime: {e}")))?;
     let result = runtime.block_on(future);
     runtime.shutdown_timeout(std::time::Duration::from_millis(500));
     result
 }
 
-/// Waits for something no longer than the user wants; what goes on after that is said.
+/// Awaits `future` with an optional timeout. `consequence` tells the user what continues after the timeout.
 async fn within<T>(
     timeout: Option<Duration>,
     goes_on: &str,
@@ -156,11 +161,11 @@ async fn within<T>(
     let Some(timeout) = timeout else { return future.await };
     match tokio::time::timeout(timeout, future).await {
         Ok(result) => result,
-        Err(_) => Err(Failure::new(Exit::Timeout, format!("{:.1} s are over; {goes_on}", timeout.as_secs_f64()))),
+        Err(_) => Err(Failure::new(Exit::Timeout, format!("timed out after {:.1} s; {goes_on}", timeout.as_secs_f64()))),
     }
 }
 
-/// Prints a value as JSON, or as what is made of it for people.
+/// Prints `value` as JSON, or as the human-readable text that `text` renders from it.
 fn show(
     output: Format,
     value: &serde_json::Value,
@@ -190,17 +195,17 @@ fn print_warning(warning: &str) {
 
 /// Prints text for users on standard output, with control characters escaped.
 fn print(text: &str) -> Result<Exit, Failure> {
-    // Checked first because a log prints many lines, and `Look::stdout` queries the terminal.
+    // Checked first because a log prints many lines, and detecting color support queries the terminal.
     let styled = text.contains('\u{1b}') && Look::stdout().color;
     if styled { print_raw(&escape_styled(text)) } else { print_raw(&escape_message(text)) }
 }
 
-/// Prints text on standard output as it is. A reader that went away (`| head`) is no error.
+/// Prints text on standard output without escaping. A broken pipe (`| head`) is not an error.
 fn print_raw(text: &str) -> Result<Exit, Failure> {
     use std::io::Write as _;
     match writeln!(std::io::stdout(), "{}", text.trim_end()) {
         Err(e) if e.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(Failure::new(Exit::Failed, format!("write to standard output: {e}")))
+            Err(Failure::new(Exit::Failed, format!("failed to write to standard output: {e}")))
         }
         _ => Ok(Exit::Done),
     }

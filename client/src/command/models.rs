@@ -1,4 +1,5 @@
-//! `sheaf models`: reads the registry, exports from it; needs no coordinator.
+//! Model registry commands: `sheaf models list`, `show`, `card` and `export`. They read the store directly and need no
+//! coordinator.
 
 use std::fs::Permissions;
 use std::io::Write as _;
@@ -51,7 +52,7 @@ pub async fn show(args: ShowArgs) -> Result<Exit, Failure> {
     super::show(args.output, &described(&registry, &record).await?, |manifest, look| model_card(manifest, &record.result, look))
 }
 
-/// Writes its card.
+/// Writes an HTML model card.
 pub async fn card(args: CardArgs) -> Result<Exit, Failure> {
     let registry = registry(&args.store)?;
     let record = registry.resolve(&args.model).await?;
@@ -60,11 +61,11 @@ pub async fn card(args: CardArgs) -> Result<Exit, Failure> {
     let mut seen = History::of(registry.shelf(), name_of(&model)).newest(super::monitor::DRAWN).await?;
     seen.retain(|seen| seen.model == model);
     write_whole(&args.out, crate::report::card(&model, &manifest, &record.result, &seen).as_bytes())
-        .map_err(|e| Failure::new(Exit::Failed, format!("write {}: {e}; name another file in `--out`", args.out.display())))?;
-    print(&format!("wrote the card of {model} to {}", args.out.display()))
+        .map_err(|e| Failure::new(Exit::Failed, format!("failed to write {}: {e}; choose another file with `--out`", args.out.display())))?;
+    print(&format!("wrote the model card of {model} to {}", args.out.display()))
 }
 
-/// The manifest with what stands beside the record: profile, aliases, their changes, and the models that it comes from.
+/// Returns the model's manifest, extended with its training profile, aliases, alias history and parent models.
 async fn described(registry: &Registry, record: &Record) -> Result<Value, Failure> {
     let mut manifest = manifest(record)?;
     if let Some(document) = &record.training_profile {
@@ -89,7 +90,7 @@ async fn described(registry: &Registry, record: &Record) -> Result<Value, Failur
     Ok(manifest)
 }
 
-/// Writes a model as a file of another format: whole, or not at all.
+/// Exports a model as ONNX or in Sheaf's portable format. The file is written atomically.
 pub async fn export(args: ExportArgs) -> Result<Exit, Failure> {
     let store = setup::store(&args.store)?;
     let stores = setup::stores(setup::store_options(&store, &[])?)?;
@@ -103,7 +104,7 @@ pub async fn export(args: ExportArgs) -> Result<Exit, Failure> {
         }
     };
     write_whole(&args.out, &bytes)
-        .map_err(|e| Failure::new(Exit::Failed, format!("write {}: {e}; name another file in `--out`", args.out.display())))?;
+        .map_err(|e| Failure::new(Exit::Failed, format!("failed to write {}: {e}; choose another file with `--out`", args.out.display())))?;
     let (file, size) = (args.out.display().to_string(), bytes.len());
     match args.output {
         Format::Json => print_json(&json!({
@@ -114,6 +115,7 @@ pub async fn export(args: ExportArgs) -> Result<Exit, Failure> {
     }
 }
 
+/// Writes a file atomically, by renaming a temporary file in the same directory.
 fn write_whole(out: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let folder = out.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut builder = tempfile::Builder::new();
@@ -124,7 +126,7 @@ fn write_whole(out: &Path, bytes: &[u8]) -> std::io::Result<()> {
     Ok(())
 }
 
-/// The manifest as people and scripts see it.
+/// Returns a model record as JSON, with its metrics, row counts, algorithm and parameters at the top level.
 fn manifest(record: &Record) -> Result<Value, Failure> {
     let mut value = serde_json::to_value(record).map_err(|e| Failure::new(Exit::Failed, e.to_string()))?;
     let result = &record.result;

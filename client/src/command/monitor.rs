@@ -1,4 +1,7 @@
-//! `sheaf monitor`: the job `{model, tables, monitor}` on an embedded cluster, or what such looks have left.
+//! Drift monitoring: `sheaf monitor`.
+//!
+//! Runs a job of the form `{model, tables, monitor}` on an embedded cluster, or shows the stored results (observations)
+//! of earlier runs.
 
 use serde_json::json;
 use sheaf_job::{Job, Monitor, Table};
@@ -18,12 +21,12 @@ use crate::failure::Failure;
 use crate::render::{Progress, at_work};
 use crate::watch::Ended;
 
-/// The table that `--labels` is, where the model names none.
+/// Name of the table for `--labels` if the model's `monitor` section does not name one.
 const LABELS: &str = "late_labels";
-/// Observations that a page draws.
+/// Maximum number of observations plotted in an HTML report.
 pub const DRAWN: u64 = 200;
 
-/// Looks at rows, or back.
+/// Checks new rows for drift, or shows the monitoring history.
 pub async fn monitor(args: MonitorArgs) -> Result<Exit, Failure> {
     let (local, webhook) = (&args.embedded.local, args.alerts.webhook()?);
     let registry = models::registry(&local.store)?;
@@ -37,7 +40,7 @@ pub async fn monitor(args: MonitorArgs) -> Result<Exit, Failure> {
             write_report(file, &newest, &all)?;
         }
         return show(local.output, &json!(all), |_, look| {
-            at_work::observations(&all).whole(look, "nothing was seen of this model so far")
+            at_work::observations(&all).whole(look, "no monitoring results for this model yet")
         });
     }
     let ended = look(&args, &record).await?;
@@ -46,7 +49,7 @@ pub async fn monitor(args: MonitorArgs) -> Result<Exit, Failure> {
         if let Some((webhook, alert)) = webhook.zip(result.monitor.as_ref().and_then(Alert::of))
             && let Err(why) = webhook.insist(&alert).await
         {
-            eprintln!("warning: the alert did not arrive: {why}");
+            eprintln!("warning: failed to deliver the alert: {why}");
         }
         if let Some(file) = &args.report {
             write_report(file, result, &history.newest(DRAWN).await?)?;
@@ -55,6 +58,7 @@ pub async fn monitor(args: MonitorArgs) -> Result<Exit, Failure> {
     finish(ended, |error| Fault::from(error).into())
 }
 
+/// Builds the monitoring job and runs it on an embedded cluster.
 async fn look(args: &MonitorArgs, record: &Record) -> Result<Ended, Failure> {
     let (Job { name, params, mut tables, monitor, .. }, mut roots) =
         Given { table: &args.table, input: None, set: &args.set }.job(record)?;
@@ -62,7 +66,7 @@ async fn look(args: &MonitorArgs, record: &Record) -> Result<Ended, Failure> {
     if let Some(path) = args.labels.as_deref().map(setup::absolute).transpose()? {
         roots.extend(root_of(&path));
         let labels = monitor.labels.get_or_insert_with(|| LABELS.to_owned());
-        // Keys and labels in text are read as those of the model's tables were.
+        // Read the keys and labels of a text file with the column types of the model's tables.
         let types = tables.iter().flat_map(|table| table.types.clone()).collect();
         tables.retain(|table| table.name != *labels);
         tables.push(Table { types, ..Table::at(labels.as_str(), path) });
@@ -76,7 +80,7 @@ async fn look(args: &MonitorArgs, record: &Record) -> Result<Ended, Failure> {
         .await?
     {
         Done::Refused(errors) => Err(Fault::job(errors).into()),
-        Done::Interrupted => Err(Failure::new(Exit::Interrupted, "interrupted; nothing was kept")),
+        Done::Interrupted => Err(Failure::new(Exit::Interrupted, "interrupted; no results were saved")),
         Done::Ended(ended) => Ok(ended),
     }
 }

@@ -1,6 +1,8 @@
-//! `sheaf predict MODEL --to -`: rows come as an Arrow stream on standard input, and their predictions go to standard output as
-//! another, in the same order. Nothing is stored. A query that needs other rows, such as a window function, runs after the whole
-//! stream has been read into memory.
+//! Streaming prediction over pipes: `sheaf predict MODEL --to -`.
+//!
+//! Reads an Arrow IPC stream from standard input and writes the predictions to standard output, in the same order. No
+//! rows are stored. A query that depends on other rows, such as a window function, runs after the whole stream has been
+//! read into memory.
 
 use std::io::{BufReader, IsTerminal as _, Read};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,33 +25,35 @@ use super::setup;
 use crate::cli::{PredictArgs, RowFormat};
 use crate::failure::Failure;
 
-/// Says standard input and output.
+/// The path that denotes standard input or output.
 const PIPE: &str = "-";
 
-/// Rows that one thread scores at a time.
+/// Maximum number of rows that one thread scores at a time.
 const PIECE_ROWS: usize = 1 << 15;
 
-/// Whether rows are piped through.
+/// Returns true if the arguments request streaming through pipes.
 ///
 /// # Errors
-/// Where that is said of one end alone, or does not go with the rest.
+/// Fails if only the input or only the output is a pipe, or if another flag conflicts with streaming.
 pub fn is_piped(args: &PredictArgs) -> Result<bool, Failure> {
     let given = args.input.iter().chain(args.table.iter().map(|(_, path)| path));
     let (from, to) = (given.filter(|path| *path == PIPE).count(), args.to == PIPE);
     if (from > 0) != to || from > 1 || (to && args.table.len() > 1) {
-        let message = "rows in and predictions out go together: `--input - --to -`, or `--table NAME=- --to -` for one table";
+        let message = "streaming needs a pipe for both input and output: use `--input - --to -`, or `--table NAME=- --to -` with a single table";
         return Err(Failure::usage(message));
     }
     let from = from > 0;
     let others = [("--workers", args.workers.is_some()), ("--format", args.format.is_some())];
     match others.into_iter().find(|(_, given)| from && *given) {
-        Some((name, _)) => Err(Failure::usage(format!("{name} is for rows that are stored; leave it out with `--to -`"))),
+        Some((name, _)) => Err(Failure::usage(format!("{name} cannot be used with `--to -`"))),
         None => Ok(from),
     }
 }
 
-/// Scores what comes: the rows of a table of the job, or prepared ones where there is none. `wait` waits for a plan.
-/// Gives what was counted, if the scorer watches.
+/// Scores the rows on standard input, and returns the drift statistics if the scorer collects them.
+///
+/// With a `job`, the rows are those of its input table. Without one, they are already prepared. `runtime` runs the
+/// async planning.
 pub fn score(
     scorer: &Scorer,
     job: Option<&Job>,
@@ -60,7 +64,7 @@ pub fn score(
 ) -> Result<Option<Tally>, Failure> {
     let input = std::io::stdin();
     if input.is_terminal() {
-        return Err(Failure::usage("rows are taken as an Arrow stream from a pipe; for files give their path"));
+        return Err(Failure::usage("expected an Arrow IPC stream on standard input, but it is a terminal; to score a file, pass its path"));
     }
     let mut batches = StreamReader::try_new(BufReader::with_capacity(1 << 20, input.lock()), None).map_err(|e| not_arrow(&e))?;
     let (now_ns, schema) = (setup::now_ns(), batches.schema());
@@ -111,7 +115,7 @@ fn stream<R: Read>(
     Ok(rows)
 }
 
-/// The next rows, in at least as many pieces as there are threads if there are so many rows.
+/// Reads batches and slices them until there is at least one chunk per thread, or the stream ends.
 fn pieces<R: Read>(batches: &mut StreamReader<R>, threads: usize) -> Result<Vec<RecordBatch>, Failure> {
     let mut pieces = Vec::new();
     while pieces.len() < threads {
@@ -122,7 +126,7 @@ fn pieces<R: Read>(batches: &mut StreamReader<R>, threads: usize) -> Result<Vec<
     Ok(pieces)
 }
 
-/// The predictions of each piece, in their order.
+/// Scores chunks in parallel and returns the results in input order.
 fn side_by_side(passing: &Passing, pieces: &[RecordBatch], threads: usize) -> Vec<Result<RecordBatch, FitError>> {
     let one = |piece: &RecordBatch| passing.score(piece);
     if pieces.len() <= 1 {
@@ -147,6 +151,6 @@ fn refused(error: FitError) -> Failure {
 fn not_arrow(error: &ArrowError) -> Failure {
     Failure::new(
         Exit::Failed,
-        format!("standard input is no Arrow stream, or it broke off: {error}; pyarrow.ipc.new_stream writes one"),
+        format!("standard input is not a valid Arrow IPC stream, or it was truncated: {error}; write one with pyarrow.ipc.new_stream"),
     )
 }

@@ -1,4 +1,7 @@
-//! `sheaf pki`: the cluster's own authority. Works on files alone; no cluster needs to run.
+//! Public key infrastructure (PKI): `sheaf pki` manages the cluster's certificate authority (CA), TLS certificates and
+//! join tokens.
+//!
+//! These commands only read and write files, and need no running cluster.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,7 +16,7 @@ use crate::cli::Format;
 use crate::cli::pki::{AuthorityArgs, InitArgs, IssueArgs, PkiCommand, ShowArgs, TokenArgs};
 use crate::failure::Failure;
 
-/// Runs a command of `sheaf pki`.
+/// Runs a `sheaf pki` subcommand.
 pub fn pki(command: PkiCommand) -> Result<Exit, Failure> {
     match command {
         PkiCommand::Init(args) => init(&args),
@@ -26,9 +29,9 @@ pub fn pki(command: PkiCommand) -> Result<Exit, Failure> {
 fn init(args: &InitArgs) -> Result<Exit, Failure> {
     let dir = &args.authority.pki;
     let authority = Authority::init(dir, &args.name, days(args.days))?;
-    println!("authority `{}` in {}, good for {} days", args.name, dir.display(), args.days);
-    println!("  {CA_CERTIFICATE}  its certificate, for everyone: {}", authority.fingerprint());
-    println!("  {CA_KEY}  its key: who has it can let anyone in; coordinators started with --pki need it, nobody else");
+    println!("created certificate authority `{}` in {}, valid for {} days", args.name, dir.display(), args.days);
+    println!("  {CA_CERTIFICATE}  public certificate, fingerprint: {}", authority.fingerprint());
+    println!("  {CA_KEY}  private key: it can grant anyone access, so give it only to coordinators started with --pki");
     Ok(Exit::Done)
 }
 
@@ -37,34 +40,34 @@ fn issue(args: &IssueArgs) -> Result<Exit, Failure> {
     let order = Order { role: args.role, name: args.name.clone(), hosts: args.host.clone(), life: days(args.days) };
     let issued = authority.issue(&order)?;
     let out = &args.out;
-    std::fs::create_dir_all(out).map_err(|e| Failure::usage(format!("create the folder {}: {e}", out.display())))?;
+    std::fs::create_dir_all(out).map_err(|e| Failure::usage(format!("failed to create the directory {}: {e}", out.display())))?;
     let (certificate, key, ca) =
         (out.join(format!("{}.pem", args.name)), out.join(format!("{}.key", args.name)), out.join(CA_CERTIFICATE));
     if certificate == ca || key.file_name() == Some(CA_KEY.as_ref()) {
-        return Err(Failure::usage("`ca` is the authority's own name; choose another --name"));
+        return Err(Failure::usage("the name `ca` is reserved for the certificate authority; choose another --name"));
     }
     if !args.replace
         && let Some(there) = [&certificate, &key].into_iter().find(|path| path.exists())
     {
-        return Err(Failure::usage(format!("{} exists already; give --replace to overwrite it", there.display())));
+        return Err(Failure::usage(format!("{} already exists; use --replace to overwrite it", there.display())));
     }
     place_authority(&ca, authority.pem())?;
     write_over(&key, 0o600, &issued.key)?;
     write_over(&certificate, 0o644, &issued.certificate)?;
     println!("{} {} {}", certificate.display(), key.display(), ca.display());
-    println!("`{}` is a {} for {} days; give them as --tls-cert, --tls-key and --tls-ca", args.name, args.role, args.days);
+    println!("issued a certificate for `{}` with the role {}, valid for {} days; pass these files as --tls-cert, --tls-key and --tls-ca", args.name, args.role, args.days);
     Ok(Exit::Done)
 }
 
-/// Puts the authority's certificate beside what it issued; that of another authority is not touched.
+/// Writes the CA certificate to `path`. Fails if the file exists and belongs to another CA.
 fn place_authority(path: &Path, pem: &str) -> Result<(), Failure> {
     match write_new(path, 0o644, pem) {
         Err(PkiError::Exists { .. }) => {
-            let there = std::fs::read_to_string(path).map_err(|e| Failure::usage(format!("read {}: {e}", path.display())))?;
+            let there = std::fs::read_to_string(path).map_err(|e| Failure::usage(format!("failed to read {}: {e}", path.display())))?;
             if there.contains(pem) {
                 return Ok(());
             }
-            Err(Failure::usage(format!("{} is of another authority; choose another folder with --out", path.display())))
+            Err(Failure::usage(format!("{} belongs to another certificate authority; choose another directory with --out", path.display())))
         }
         other => Ok(other?),
     }
@@ -74,7 +77,7 @@ fn token(args: &TokenArgs) -> Result<Exit, Failure> {
     let token = open(&args.authority)?.token(args.role, args.ttl)?;
     println!("{}", token.expose());
     eprintln!(
-        "one {} can join with it within {} s; who has it is let in, so hand it over in private",
+        "this token admits one {} within {} s; anyone who has it can join, so keep it secret",
         args.role,
         args.ttl.as_secs()
     );
@@ -115,7 +118,7 @@ fn described(path: &Path, leaf: &Leaf, fingerprint: &str) -> Value {
 }
 
 fn print_one(path: &Path, leaf: &Leaf, fingerprint: &str, now: i64) {
-    let role = leaf.role.map_or("no role (an authority, or not ours)", Role::name);
+    let role = leaf.role.map_or("none (a CA, or not issued by Sheaf)", Role::name);
     let state = match (now < leaf.not_before, leaf.not_after - now) {
         (true, _) => "not valid yet".to_owned(),
         (false, left) if left < 0 => "EXPIRED".to_owned(),
@@ -143,7 +146,7 @@ fn open(args: &AuthorityArgs) -> Result<Authority, Failure> {
     Authority::open(&args.pki).map_err(|error| match missing {
         true => Failure::new(
             Exit::NotFound,
-            format!("there is no authority in {}; make one with `sheaf pki init`, or give --pki DIR", args.pki.display()),
+            format!("no certificate authority found in {}; create one with `sheaf pki init`, or specify --pki DIR", args.pki.display()),
         ),
         false => error.into(),
     })

@@ -1,4 +1,4 @@
-//! `sheaf plan`: what a job would do, without doing it.
+//! Dry run: `sheaf plan` validates a job and shows its plan without running it.
 
 use sheaf_coordinator::validate::{Plan, Sources, plan_job};
 use sheaf_records::documents::Documents;
@@ -40,7 +40,7 @@ pub async fn plan(args: PlanArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// What keeps a job from running at all is the job's fault, as when it is submitted.
+/// Reports a planning error. Unless it is internal, the exit code is that of an invalid job, as for `sheaf submit`.
 fn refused(loaded: &setup::Loaded, fault: Fault) -> Failure {
     let internal = fault.kind == Kind::Internal;
     let failure = loaded.show(fault);
@@ -56,10 +56,10 @@ fn text(plan: &Plan, history: Option<&str>, with_sql: bool, look: &Look) -> Stri
         })
         .collect();
     let heads =
-        [("column", Align::Left), ("type", Align::Left), ("role", Align::Left), ("used", Align::Left), ("why", Align::Left)];
+        [("column", Align::Left), ("type", Align::Left), ("role", Align::Left), ("used", Align::Left), ("reason", Align::Left)];
     let mut out = format!("Columns\n{}\n\nPhases\n  {}\n", table(look, &heads, &columns), plan.phases.join("\n  "));
     if let Some(sql) = history {
-        out.push_str("\nHistory, as SQL\n");
+        out.push_str("\nPoint-in-time features (`history`), as SQL\n");
         sql.lines().for_each(|line| out.push_str(&format!("  {line}\n")));
     }
     if with_sql {
@@ -67,9 +67,9 @@ fn text(plan: &Plan, history: Option<&str>, with_sql: bool, look: &Look) -> Stri
         plan.sql.lines().for_each(|line| out.push_str(&format!("  {line}\n")));
     }
     out.push_str(&match plan.rows {
-        0 => "\nhow many rows the query gives is known when it has run\n".to_owned(),
+        0 => "\nthe number of rows is unknown until the query has run\n".to_owned(),
         rows => format!(
-            "\n{} rows before filters in {}{} shards; about {} of memory for the encoded data, over all workers\n",
+            "\n{} rows before filters in {}{} shards; about {} of memory for the encoded data, across all workers\n",
             format::count(rows),
             if plan.units > 0 { format!("{} load units, ", format::count(u64::from(plan.units))) } else { String::new() },
             format::count(u64::from(plan.shards)),

@@ -1,4 +1,6 @@
-//! `sheaf predict`: scores rows with a model, on an embedded cluster or in this process, through one function.
+//! Batch prediction: `sheaf predict`.
+//!
+//! Scoring runs on an embedded cluster or in this process. Both use the same scoring code and give identical results.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -34,7 +36,7 @@ use crate::failure::Failure;
 use crate::render::Progress;
 use crate::watch::interrupted;
 
-/// Scores rows.
+/// Scores rows with a model and writes the predictions.
 pub async fn predict(args: PredictArgs) -> Result<Exit, Failure> {
     let is_piped = piped::is_piped(&args)?;
     let store = setup::store(&args.local.store)?;
@@ -70,7 +72,7 @@ pub async fn predict(args: PredictArgs) -> Result<Exit, Failure> {
     let progress = if args.local.quiet { Progress::quiet() } else { Progress::stderr() };
     let Some(workers) = args.workers else {
         let scratch = Scratch::new(None, "sheaf-predict-");
-        let scratch = scratch.map_err(|e| Failure::new(Exit::Failed, format!("create a temporary folder: {e}")))?;
+        let scratch = scratch.map_err(|e| Failure::new(Exit::Failed, format!("failed to create a temporary directory: {e}")))?;
         let mut options = options;
         options.local_roots.push(scratch.path().to_owned());
         let stores = setup::stores(options)?;
@@ -96,7 +98,7 @@ pub async fn predict(args: PredictArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// Scores rows that pass through this process.
+/// Scores rows from standard input and writes the predictions to standard output.
 async fn pass(args: &PredictArgs, order: &Predict, spelling: CsvOptions, store: &str) -> Result<Exit, Failure> {
     let stores = setup::stores(setup::store_options(store, &[])?)?;
     let registry = Registry::new(stores.clone(), store);
@@ -112,13 +114,14 @@ async fn pass(args: &PredictArgs, order: &Predict, spelling: CsvOptions, store: 
         job
     });
     let wait = tokio::runtime::Handle::current();
-    // Reading and writing wait for other processes.
+    // Reads and writes on the pipes block, so they run off the async threads.
     let scored = tokio::task::spawn_blocking(move || piped::score(&scorer, job.as_ref(), &spelling, &stores, threads, &wait));
-    let tally = scored.await.map_err(|e| Failure::new(Exit::Failed, format!("score the rows: {e}")))??;
+    let tally = scored.await.map_err(|e| Failure::new(Exit::Failed, format!("scoring failed: {e}")))??;
     kept(observe(&registry, watcher, tally, &mut JobResult::default()).await?)
 }
 
-/// Keeps what was counted, and adds it to a result; gives what is broken.
+/// Stores the drift statistics as an observation and adds it to `result`. Returns a description of any violated
+/// thresholds.
 async fn observe(
     registry: &Registry,
     watcher: Option<Watcher>,
@@ -131,7 +134,7 @@ async fn observe(
     watcher::tell(registry, seen, result).await
 }
 
-/// Whether the limits were kept, as an exit.
+/// Converts a description of violated thresholds into an error with exit code 8.
 fn kept(broken: Option<String>) -> Result<Exit, Failure> {
     broken.map_or(Ok(Exit::Done), |broken| Err(Failure::new(Exit::Limit, broken)))
 }
@@ -140,7 +143,7 @@ fn show(args: &PredictArgs, result: &JobResult) -> Result<Exit, Failure> {
     print_result(args.local.output, result)
 }
 
-/// What is written beside the predictions; a model that does not have it is told from its training already.
+/// Returns the requested extra outputs, after checking that the model's algorithm supports them.
 fn details(args: &PredictArgs, record: &Record) -> Result<Details, Failure> {
     let details = args.details();
     match record.job.train.as_ref().and_then(|train| details.refused_by(&train.algorithm)) {
@@ -152,18 +155,19 @@ fn details(args: &PredictArgs, record: &Record) -> Result<Details, Failure> {
     }
 }
 
-/// What `--to` allows to be written: the folder that holds it, made if need be, or its place in an object store.
+/// Returns the location that must be allowed for writing to `to`: the object store URL itself, or the parent directory,
+/// which is created if necessary.
 fn written_root(to: &str) -> Result<Option<PathBuf>, Failure> {
     if is_remote(to) {
         return Ok(Some(PathBuf::from(to)));
     }
     let path = Path::new(to.strip_prefix("file://").unwrap_or(to));
     let Some(parent) = path.parent().filter(|_| path.is_absolute()) else { return Ok(None) };
-    std::fs::create_dir_all(parent).map_err(|e| Failure::new(Exit::Usage, format!("create {}: {e}", parent.display())))?;
+    std::fs::create_dir_all(parent).map_err(|e| Failure::new(Exit::Usage, format!("failed to create {}: {e}", parent.display())))?;
     Ok(Some(parent.to_owned()))
 }
 
-/// Scores in this process: the same planning, reading and scoring functions as a worker's.
+/// Scores in this process, with the same planning, reading and scoring functions that workers use.
 async fn local(
     order: &Predict,
     registry: &Registry,
@@ -191,6 +195,7 @@ async fn local(
     let reader = Reader::open(Arc::new(dataset.clone()), stores.clone(), scored.inputs()).await?;
     let mut compiled = scored.compile(reader.schema(), &create_session(stores, planned.now_ns)).map_err(Fault::from)?;
     let times = microseconds::deciding(&reader.schema(), &compiled.schema());
+    // Write timestamps in microseconds if all their values fit that precision.
     if !times.is_empty() {
         let times = Reader::open(Arc::new(dataset.clone()), stores.clone(), Some(times)).await?;
         if microseconds::suffice(&times, 0..dataset.shards()).await? {
@@ -201,7 +206,7 @@ async fn local(
     let mut output = target.open(stores).await?;
     let layout = output.plan_layout(compiled.schema()).await;
     let chunks = chunks(dataset.boundaries(), dataset.shards());
-    // Along the same tree as on a cluster.
+    // Merge the drift statistics along the same reduction tree as a cluster does, so that the results are identical.
     let mut tallies = Merger::new(chunks.len() as u32 - 1);
     let write = async || -> Result<Vec<StagedFile>, Fault> {
         let compiled = match layout? {

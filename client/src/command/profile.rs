@@ -1,4 +1,4 @@
-//! `sheaf data profile`: what data looks like, in this process.
+//! Data profiling: `sheaf data profile` computes column statistics in this process.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -24,21 +24,21 @@ use crate::failure::Failure;
 use crate::render::escape::{escape_message, escape_value};
 use crate::render::{Align, Look, format, plot, table};
 
-/// Values of a column whose rows are described by themselves.
+/// Maximum number of groups that `--by` profiles.
 const GROUPS: usize = 10;
-/// Columns that are told to say something of the target.
+/// Maximum number of columns listed with their association with the target.
 const TOLD: usize = 15;
-/// Different values up to which the frequent ones say more than a spread.
+/// Columns with at most this many distinct values show their top values instead of quartiles.
 const FEW: u64 = 6;
 
-/// Describes data.
+/// Profiles a table, a query or a job's prepared data.
 pub async fn profile(args: ProfileArgs) -> Result<Exit, Failure> {
     let (mut job, mut roots) = asked(&args)?;
     roots.extend(args.roots.allow_root.iter().cloned());
     let (stores, now_ns) = (setup::stores(setup::read_options(&roots)?)?, setup::now_ns());
     pin_now(&mut job, now_ns);
     let target = args.target.clone().or_else(|| job.columns.target.clone());
-    // In the order of the files: the same rows give the same digits.
+    // One partition reads the rows in file order, which makes the floating-point results reproducible.
     let local = Local::new(stores.clone(), LocalOptions { partitions: NonZeroUsize::MIN, memory_bytes: None });
     let describe = async |job: &Job, asked: Asked| {
         let rows = Rows { local: &local, stores: &stores, job, now_ns };
@@ -52,8 +52,8 @@ pub async fn profile(args: ProfileArgs) -> Result<Exit, Failure> {
         for (shown, condition) in values_of(&described, by)? {
             let rows = describe(&of_group(&job, &condition), wanted.clone()).await?;
             if rows.rows == 0 {
-                let hint = "times and long texts are not told apart here: make a column of short values in a SELECT, as `CAST(at AS DATE)`";
-                return Err(Failure::usage(format!("--by: no row of `{by}` is found by its value {shown}; {hint}")));
+                let hint = "timestamps and long strings cannot be grouped by; derive a column of short values in a SELECT, such as `CAST(at AS DATE)`";
+                return Err(Failure::usage(format!("--by: no rows match the value {shown} of `{by}`; {hint}")));
             }
             groups.push((shown, rows));
         }
@@ -76,11 +76,11 @@ pub async fn profile(args: ProfileArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// The most frequent values of a column, each with the SQL condition of its rows.
+/// Returns the most frequent values of the column `by`, each with the SQL predicate that selects its rows.
 fn values_of(described: &Described, by: &str) -> Result<Vec<(String, String)>, Failure> {
     let Some(column) = described.columns.iter().find(|column| column.name == by) else {
-        let hint = meant(by, described.columns.iter().map(|column| column.name.as_str()), "there are:");
-        return Err(Failure::usage(format!("--by: there is no column `{by}`: {hint}")));
+        let hint = meant(by, described.columns.iter().map(|column| column.name.as_str()), "available columns:");
+        return Err(Failure::usage(format!("--by: column `{by}` not found: {hint}")));
     };
     let name = format!("\"{}\"", by.replace('"', "\"\""));
     let condition = |met: &Value| {
@@ -97,7 +97,7 @@ fn values_of(described: &Described, by: &str) -> Result<Vec<(String, String)>, F
     Ok(column.top.iter().take(GROUPS).map(|met| condition(&met.value)).collect())
 }
 
-/// The job with those rows alone for which a condition holds.
+/// Returns a copy of the job whose prepared rows are filtered by `condition`.
 fn of_group(job: &Job, condition: &str) -> Job {
     let mut job = job.clone();
     let last = job.tables.last().map(|table| format!("SELECT * FROM \"{}\"", table.name.replace('"', "\"\"")));
@@ -106,7 +106,7 @@ fn of_group(job: &Job, condition: &str) -> Job {
     job
 }
 
-/// The job whose prepared rows are meant, and what it may read.
+/// Returns a job whose prepared rows are the data to profile, and the locations that it may read.
 fn asked(args: &ProfileArgs) -> Result<(Job, Vec<PathBuf>), Failure> {
     let first = args.what.split_whitespace().next().unwrap_or_default().to_ascii_lowercase();
     let is_query = args.what.trim().contains(char::is_whitespace) && ["select", "with", "(select"].contains(&first.as_str());
@@ -135,19 +135,19 @@ fn text(described: &Described, target: Option<&str>, look: &Look) -> String {
         ("column", Align::Whole),
         ("type", Align::Left),
         ("missing", Align::Right),
-        ("different", Align::Right),
+        ("distinct", Align::Right),
         ("mean", Align::Right),
-        ("least, quarters and largest, or most values", Align::Left),
+        ("min / quartiles / max, or top values", Align::Left),
     ];
     let rows: Vec<Vec<String>> = described.columns.iter().map(|column| row(column, look)).collect();
     let mut out = format!("{} rows\n\n{}", format::count(described.rows), table(look, &heads, &rows));
     if let Some(target) = target.filter(|_| !described.target.is_empty()) {
-        let heads = [("column", Align::Whole), ("explains", Align::Right), ("p by chance", Align::Right)];
+        let heads = [("column", Align::Whole), ("explained", Align::Right), ("p-value", Align::Right)];
         let line = |told: &sheaf_dataflow::described::Told| {
             vec![told.column.clone(), format::percent(told.share), format!("{:.1e}", told.p)]
         };
         let told: Vec<Vec<String>> = described.target.iter().take(TOLD).map(line).collect();
-        out += &format!("\nWhat columns say of {target}\n{}", table(look, &heads, &told));
+        out += &format!("\nAssociation with {target}\n{}", table(look, &heads, &told));
     }
     if !described.weighted.is_empty() {
         let heads = [("column", Align::Whole), ("weight", Align::Right), ("mean", Align::Right), ("variance", Align::Right)];
@@ -155,19 +155,19 @@ fn text(described: &Described, target: Option<&str>, look: &Look) -> String {
             vec![of.column.clone(), format::number(of.weight), format::number(of.mean), format::number(of.variance)]
         };
         let lines: Vec<Vec<String>> = described.weighted.iter().map(line).collect();
-        out += &format!("\nBy weight\n{}", table(look, &heads, &lines));
+        out += &format!("\nWeighted statistics\n{}", table(look, &heads, &lines));
     }
     for column in &described.columns {
         out.extend(described.histograms.iter().find(|of| of.column == column.name).map(|of| bins(column, of, look)));
     }
     if !described.warnings.is_empty() {
-        out += "\nWhat deserves a look\n";
+        out += "\nWarnings\n";
         described.warnings.iter().for_each(|warning| out += &format!("  {warning}\n"));
     }
     out
 }
 
-/// A histogram, a line for each bin.
+/// Renders a histogram with one line per bin.
 fn bins(column: &ColumnProfile, histogram: &Histogram, look: &Look) -> String {
     let all = histogram.counts.iter().sum::<f64>().max(f64::MIN_POSITIVE);
     let most = histogram.counts.iter().copied().fold(0.0, f64::max);
@@ -197,7 +197,7 @@ fn row(column: &ColumnProfile, look: &Look) -> Vec<String> {
     ]
 }
 
-/// Least value, quartiles and the largest.
+/// Formats the five-number summary: minimum, quartiles and maximum.
 fn spread(column: &ColumnProfile, numbers: &NumberProfile, look: &Look) -> Option<String> {
     let quantile = |p: f64| PROBABILITIES.iter().position(|known| *known == p).and_then(|at| numbers.quantiles.get(at).copied());
     let all = [numbers.min, quantile(0.25), quantile(0.5), quantile(0.75), numbers.max];
@@ -216,7 +216,7 @@ fn value(column: &ColumnProfile, x: f64) -> String {
     dated.unwrap_or_else(|| if x.fract() == 0.0 && x.abs() < 1e12 { format!("{x}") } else { format::number(x) })
 }
 
-/// The most frequent values, each with its share.
+/// Formats the three most frequent values with their percentages.
 fn frequent(column: &ColumnProfile) -> String {
     let one = |met: &sheaf_learn::statistics::profile::Frequent| {
         let name = match &met.value {

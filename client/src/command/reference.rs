@@ -1,4 +1,4 @@
-//! `sheaf algorithms`, `sheaf steps`, `sheaf checks` and `sheaf metrics`: what can stand in a job file.
+//! Built-in reference for job files: `sheaf algorithms`, `sheaf steps`, `sheaf checks` and `sheaf metrics`.
 
 use serde_json::{Value, json};
 use sheaf_job::reference::{self, KINDS, Kind, STEPS, Step, Takes};
@@ -14,13 +14,13 @@ use crate::cli::{Format, MetricsArgs, ReferenceArgs};
 use crate::failure::Failure;
 use crate::render::{Align, Look, facts, table};
 
-/// All algorithms, or one with its parameters.
+/// Lists all algorithms, or shows one with its parameters.
 pub fn algorithms(args: &ReferenceArgs) -> Result<Exit, Failure> {
     let all: Vec<&Entry> = registry::learners().collect();
     let names: Vec<&str> = all.iter().map(|entry| entry.name).collect();
     let Some(name) = &args.name else {
         let rows = all.iter().map(|entry| vec![entry.name.to_owned(), reference::tasks(entry), entry.summary.to_owned()]);
-        let columns = [("algorithm", Align::Whole), ("tasks", Align::Left), ("what", Align::Left)];
+        let columns = [("algorithm", Align::Whole), ("tasks", Align::Left), ("description", Align::Left)];
         let rows: Vec<_> = rows.collect();
         return shown(
             args.output,
@@ -33,19 +33,19 @@ pub fn algorithms(args: &ReferenceArgs) -> Result<Exit, Failure> {
         Called::Later | Called::Unknown => return Err(unknown(name, "algorithm", &names)),
     };
     let head = |look: &Look| {
-        let mut lines = vec![("what".to_owned(), entry.summary.to_owned()), ("tasks".to_owned(), reference::tasks(entry))];
+        let mut lines = vec![("description".to_owned(), entry.summary.to_owned()), ("tasks".to_owned(), reference::tasks(entry))];
         lines.push(("features".to_owned(), reference::takes(entry).replace('`', "")));
-        lines.push(("also called".to_owned(), entry.same.join(", ")));
+        lines.push(("aliases".to_owned(), entry.same.join(", ")));
         format!("{}\n{}\n{}", entry.name, facts(&lines, look), parameters(look, entry.params))
     };
     shown(args.output, || of_learner(entry), head)
 }
 
-/// All feature steps, or one with its keys.
+/// Lists all feature steps, or shows one with its parameters.
 pub fn steps(args: &ReferenceArgs) -> Result<Exit, Failure> {
     let Some(name) = &args.name else {
         let rows: Vec<_> = STEPS.iter().map(|step| vec![step.name.to_owned(), step.doc.to_owned()]).collect();
-        let columns = [("step", Align::Whole), ("what", Align::Left)];
+        let columns = [("step", Align::Whole), ("description", Align::Left)];
         return shown(args.output, || Value::from_iter(STEPS.iter().map(of_step)), |look| table(look, &columns, &rows));
     };
     let names: Vec<&str> = STEPS.iter().map(|step| step.name).collect();
@@ -56,28 +56,28 @@ pub fn steps(args: &ReferenceArgs) -> Result<Exit, Failure> {
             Takes::Names => "  rename: {old: new}\n".to_owned(),
             Takes::Keys(rows, _) => parameters(look, rows),
         };
-        format!("{}\n{}\n{takes}", step.name, facts(&[("what".to_owned(), step.doc.to_owned())], look))
+        format!("{}\n{}\n{takes}", step.name, facts(&[("description".to_owned(), step.doc.to_owned())], look))
     };
     shown(args.output, || of_step(step), text)
 }
 
-/// All kinds of check, or one with its keys.
+/// Lists all data checks, or shows one with its parameters.
 pub fn checks(args: &ReferenceArgs) -> Result<Exit, Failure> {
     let Some(name) = &args.name else {
         let rows: Vec<_> = KINDS.iter().map(|kind| vec![kind.name.to_owned(), kind.doc.to_owned()]).collect();
-        let columns = [("check", Align::Whole), ("holds when", Align::Left)];
+        let columns = [("check", Align::Whole), ("passes when", Align::Left)];
         return shown(args.output, || Value::from_iter(KINDS.iter().map(of_check)), |look| table(look, &columns, &rows));
     };
     let names: Vec<&str> = KINDS.iter().map(|kind| kind.name).collect();
     let kind = reference::check_called(name).ok_or_else(|| unknown(name, "check", &names))?;
     let text = |look: &Look| {
-        let head = facts(&[("holds when".to_owned(), kind.doc.to_owned())], look);
+        let head = facts(&[("passes when".to_owned(), kind.doc.to_owned())], look);
         format!("{}\n{head}\n{}", kind.name, parameters(look, kind.keys))
     };
     shown(args.output, || of_check(kind), text)
 }
 
-/// All metrics by task.
+/// Lists all metrics, grouped by task.
 pub fn metrics(args: &MetricsArgs) -> Result<Exit, Failure> {
     let text = |look: &Look| {
         let mut out = String::new();
@@ -86,10 +86,10 @@ pub fn metrics(args: &MetricsArgs) -> Result<Exit, Failure> {
                 vec![names.join(", "), if usual { "yes" } else { "" }.to_owned(), doc.to_owned()]
             };
             let rows: Vec<_> = reference::metrics_of(task.task).into_iter().map(row).collect();
-            let columns = [("metric", Align::Left), ("reported", Align::Left), ("what", Align::Left)];
+            let columns = [("metric", Align::Left), ("default", Align::Left), ("description", Align::Left)];
             out += &format!("{}\n{}\n", task.name, table(look, &columns, &rows));
         }
-        out + "`reported`: where the job names none.\n"
+        out + "`default`: reported if the job does not list any metrics.\n"
     };
     let of_metric = |metric: &metrics::Metric| {
         let tasks = |tasks: &[sheaf_learn::task::Task]| tasks.iter().map(|task| task.name()).collect::<Vec<_>>();
@@ -111,9 +111,9 @@ fn shown(output: Format, json: impl Fn() -> Value, text: impl Fn(&Look) -> Strin
 fn unknown(name: &str, what: &str, known: &[&str]) -> Failure {
     let hint = match nearest(name, known.iter().copied()) {
         Some(near) => format!("did you mean {near}?"),
-        None => format!("there are: {}", known.join(", ")),
+        None => format!("available: {}", known.join(", ")),
     };
-    Failure::new(Exit::NotFound, format!("there is no {what} {name}; {hint}"))
+    Failure::new(Exit::NotFound, format!("unknown {what} {name}; {hint}"))
 }
 
 fn parameters(look: &Look, rows: &[Param]) -> String {
@@ -123,7 +123,7 @@ fn parameters(look: &Look, rows: &[Param]) -> String {
         vec![name, value, unsaid, doc.replace('`', "")]
     };
     let rows: Vec<_> = rows.iter().map(row).collect();
-    table(look, &[("name", Align::Whole), ("value", Align::Left), ("not written", Align::Left), ("what", Align::Left)], &rows)
+    table(look, &[("name", Align::Whole), ("value", Align::Left), ("default", Align::Left), ("description", Align::Left)], &rows)
 }
 
 fn of_param(param: &Param) -> Value {

@@ -1,4 +1,4 @@
-//! `sheaf run`: the job on an embedded cluster, from submit to the result on standard output.
+//! Local job execution: `sheaf run` starts an embedded cluster, submits the job, and prints the result.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::render::Progress;
 use crate::report;
 use crate::watch::{CANCEL_GRACE, Ended, interrupted, watch};
 
-/// Time between two looks at who has joined.
+/// Polling interval while waiting for workers to join.
 const LOOK: Duration = Duration::from_millis(10);
 
 /// Runs a job file.
@@ -49,30 +49,31 @@ pub async fn run(args: RunArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// Writes a result as a page.
+/// Writes a job result as an HTML report.
 pub fn write_report(file: &Path, result: &JobResult, observations: &[Observation]) -> Result<(), Failure> {
     std::fs::write(file, report::page(result, observations))
-        .map_err(|e| Failure::new(Exit::Failed, format!("write the report to {}: {e}", file.display())))
+        .map_err(|e| Failure::new(Exit::Failed, format!("failed to write the report to {}: {e}", file.display())))
 }
 
-/// How an order went.
+/// Outcome of a job request on an embedded cluster.
 pub enum Done {
-    /// It was not accepted.
+    /// The job failed validation.
     Refused(Vec<JobError>),
     /// The user pressed Ctrl-C.
     Interrupted,
-    /// It ran.
+    /// The job ran to its end, successfully or not.
     Ended(Ended),
 }
 
-/// Takes an order through an embedded cluster; no process is left, whatever happens.
+/// Runs a job request on a new embedded cluster. The cluster's processes are stopped on every path, including errors.
 pub async fn execute(
     options: EmbeddedOptions,
     order: &Order,
     deadline: Option<Duration>,
     progress: &Progress,
 ) -> Result<Done, Failure> {
-    // A full share for everybody means from the first step on; else who is late joins a job under way.
+    // Without speculative execution, every worker gets a full share from the first step, so wait for all of them.
+    // Otherwise late workers join the running job.
     let wanted = if options.speculation { 0 } else { options.workers as usize };
     let mut cluster = Embedded::start(options).await?;
     let mut client = cluster.client().await?;
@@ -92,7 +93,7 @@ pub async fn execute(
     Ok(done)
 }
 
-/// Resolves when so many workers have joined.
+/// Waits until `wanted` workers have joined.
 async fn wait_for_workers(client: &mut Client, wanted: usize) -> Result<(), Failure> {
     while wanted > 0 && client.get_cluster(v1::GetClusterRequest::default()).await?.into_inner().workers.len() < wanted {
         tokio::time::sleep(LOOK).await;
@@ -106,7 +107,7 @@ async fn submit_and_watch(
     deadline: Option<Duration>,
     progress: &Progress,
 ) -> Result<Done, Failure> {
-    let order = serde_json::to_string(order).map_err(|e| Failure::new(Exit::Failed, format!("write the order: {e}")))?;
+    let order = serde_json::to_string(order).map_err(|e| Failure::new(Exit::Failed, format!("failed to serialize the job request: {e}")))?;
     let deadline_ms = deadline.map_or(0, |d| d.as_millis() as u64);
     let request =
         v1::SubmitJobRequest { idempotency_key: String::new(), order, priority: 0, namespace: "default".into(), deadline_ms };
@@ -117,13 +118,14 @@ async fn submit_and_watch(
     Ok(Done::Ended(watch(client, &accepted.job, progress).await?))
 }
 
+/// Cancels all jobs after Ctrl-C. If a job succeeded in the meantime, returns its result instead.
 async fn cancel(cluster: &mut Embedded) -> Result<Done, Failure> {
     let mut client = cluster.client().await?;
     let jobs = client.list_jobs(v1::ListJobsRequest::default()).await?.into_inner().jobs;
     for job in jobs {
-        // One that ended meanwhile refuses; what it ended with is asked for below.
+        // Cancelling fails if the job has just ended. Its outcome is fetched below.
         let _ = client.cancel_job(v1::CancelJobRequest { job: job.job.clone() }).await;
-        // A job that does not end in time is ended with its cluster.
+        // A job that does not stop within the grace period is stopped with the cluster.
         let ended = tokio::time::timeout(CANCEL_GRACE, watch(&mut client, &job.job, &Progress::quiet())).await;
         if let Ok(Ok(ended)) = ended
             && ended.exit == Exit::Done
@@ -134,7 +136,7 @@ async fn cancel(cluster: &mut Embedded) -> Result<Done, Failure> {
     Ok(Done::Interrupted)
 }
 
-/// The exit of a job that ran; errors that point into the job file are shown there.
+/// Converts a job's outcome to an exit code or an error. `show` reports errors that have a location in the job file.
 pub fn finish(ended: Ended, show: impl FnOnce(JobError) -> Failure) -> Result<Exit, Failure> {
     if ended.exit == Exit::Done {
         return Ok(Exit::Done);
@@ -145,7 +147,7 @@ pub fn finish(ended: Ended, show: impl FnOnce(JobError) -> Failure) -> Result<Ex
     }
 }
 
-/// A job error from the wire.
+/// Converts a job error from its protobuf form.
 pub fn domain_error(error: v1::JobError) -> JobError {
     let hint = (!error.hint.is_empty()).then_some(error.hint);
     JobError { hint, ..JobError::at(error.path, error.message) }

@@ -1,4 +1,7 @@
-//! Which rows a model scores: its own tables replaced by others, prepared here by its own SQL.
+//! Input data for scoring.
+//!
+//! Replaces the tables of a model's job with new data, and applies the model's `prepare` SQL in this process. Used by
+//! `sheaf predict`, `sheaf monitor` and `sheaf models compare`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,24 +19,25 @@ use sheaf_records::registry::Record;
 use super::setup;
 use crate::failure::Failure;
 
-/// Rows as somebody gives them to a model.
+/// The command-line flags that specify the data to score.
 pub struct Given<'a> {
-    /// Tables in place of the model's own.
+    /// `--table`: replacements for the model's input tables.
     pub table: &'a [(String, String)],
-    /// Prepared rows.
+    /// `--input`: data that is already prepared.
     pub input: Option<&'a str>,
-    /// Values of parameters.
+    /// `--set`: overrides for job parameters.
     pub set: &'a [(String, String)],
 }
 
 impl Given<'_> {
-    /// The model's own job with tables replaced, nothing to check, split or train; and what it may read.
+    /// Returns the model's job with its tables replaced and without checks, splits or training, and the locations that
+    /// it may read.
     pub fn job(&self, record: &Record) -> Result<(Job, Vec<PathBuf>), Failure> {
         let mut job = scoring(&record.remembered_job());
-        // The time of training is not the time of scoring.
+        // `$now` is the time of scoring, not the time of training.
         job.params.remove("now");
         let mut roots =
-            vec![std::env::current_dir().map_err(|e| Failure::new(Exit::Failed, format!("find the current folder: {e}")))?];
+            vec![std::env::current_dir().map_err(|e| Failure::new(Exit::Failed, format!("failed to determine the current directory: {e}")))?];
         if let Some(input) = self.input {
             let path = setup::absolute(input)?;
             roots.extend(root_of(&path));
@@ -43,14 +47,14 @@ impl Given<'_> {
         roots.extend(replace_tables(&mut job, self.table)?);
         if self.input.is_none() && self.table.is_empty() {
             return Err(Failure::usage(format!(
-                "say what to score: --table NAME=PATH (the model's tables are {}) or --input PATH for rows that are prepared already",
+                "no data to score: specify --table NAME=PATH (the model's tables are {}), or --input PATH for data that is already prepared",
                 job.tables.iter().map(|t| t.name.as_str()).collect::<Vec<_>>().join(", ")
             )));
         }
         for (name, value) in self.set {
             let Some(param) = job.params.get_mut(name) else {
                 let known: Vec<&str> = record.job.params.keys().map(String::as_str).collect();
-                return Err(Failure::usage(format!("the model has no parameter `{name}`; it has {}", known.join(", "))));
+                return Err(Failure::usage(format!("the model has no parameter `{name}`; available parameters: {}", known.join(", "))));
             };
             *param = retyped(param, value).map_err(|e| Failure::usage(format!("--set {name}: {e}")))?;
         }
@@ -58,7 +62,7 @@ impl Given<'_> {
     }
 }
 
-/// Gives tables of a job other files; and the roots that these allow.
+/// Replaces the paths of a job's tables, and returns the locations that must be allowed to read them.
 pub fn replace_tables(job: &mut Job, tables: &[(String, String)]) -> Result<Vec<PathBuf>, Failure> {
     let mut roots = Vec::new();
     for (name, path) in setup::absolute_tables(tables)? {
@@ -72,11 +76,12 @@ pub fn replace_tables(job: &mut Job, tables: &[(String, String)]) -> Result<Vec<
     Ok(roots)
 }
 
+/// Parses `text` as a value of the same type as `old`.
 fn retyped(old: &Param, text: &str) -> Result<Param, String> {
-    let not = |what: &str| format!("`{text}` is not {what}, which the parameter is");
+    let not = |what: &str| format!("expected {what}, got `{text}`");
     Ok(match old {
         Param::Bool(_) => Param::Bool(text.parse().map_err(|_| not("true or false"))?),
-        Param::Int(_) => Param::Int(text.parse().map_err(|_| not("a whole number"))?),
+        Param::Int(_) => Param::Int(text.parse().map_err(|_| not("an integer"))?),
         Param::Float(_) => Param::Float(text.parse().map_err(|_| not("a number"))?),
         Param::Date(_) => Param::Date(text.to_owned()),
         Param::Timestamp(_) => Param::Timestamp(text.to_owned()),
@@ -84,7 +89,8 @@ fn retyped(old: &Param, text: &str) -> Result<Param, String> {
     })
 }
 
-/// The folder, or the prefix of an object store, that a path given on the command line allows: the user named it himself.
+/// Returns the directory or object store prefix to allow for a path. A path that the user gave on the command line is
+/// allowed implicitly.
 pub fn root_of(path: &str) -> Option<PathBuf> {
     let fixed = path.split(['*', '?', '[']).next().unwrap_or(path);
     if is_remote(path) {
@@ -95,13 +101,13 @@ pub fn root_of(path: &str) -> Option<PathBuf> {
     if path.is_dir() { Some(path.to_owned()) } else { path.parent().map(Path::to_owned) }
 }
 
-/// Written rows, of which there must be some.
+/// Returns the dataset, or an error if it has no rows.
 fn some(dataset: Dataset) -> Result<Dataset, Failure> {
     dataset.check_rows()?;
     Ok(dataset)
 }
 
-/// The rows of a plan, read and where need be written to `scratch`, in this process.
+/// Builds the prepared dataset of a plan in this process. Rows are materialized in `scratch` if necessary.
 pub async fn prepared(planned: &Planned, stores: &Stores, scratch: &Path) -> Result<Dataset, Failure> {
     let dataset = planned.dataset.clone();
     let write = async |dataset: Dataset| -> Result<Dataset, Failure> {

@@ -1,4 +1,4 @@
-//! `sheaf serve`: models over HTTP in the foreground, until it is asked to end.
+//! Model serving: `sheaf serve` runs the HTTP prediction server in the foreground until it receives a shutdown signal.
 
 use sheaf_records::exit::Exit;
 use sheaf_runtime::shutdown::{Asked, Shutdown};
@@ -27,11 +27,11 @@ pub fn serve(args: ServeArgs) -> Result<Exit, Failure> {
     wait_on(options.threads, async {
         let (registry, scheme) = (models::registry(&args.store)?, if options.tls.is_some() { "https" } else { "http" });
         for model in &options.models {
-            // One that is not there has an exit code of its own.
+            // Resolve each model first, so that a missing one gives the "not found" exit code.
             registry.resolve(model).await?;
         }
         let server = Server::start(registry, options).await?;
-        let mut shutdown = Shutdown::listen().map_err(|e| Failure::new(Exit::Failed, format!("listen for signals: {e}")))?;
+        let mut shutdown = Shutdown::listen().map_err(|e| Failure::new(Exit::Failed, format!("failed to install signal handlers: {e}")))?;
         print(&format!("{}\nlistening on {scheme}://{}", server.described().join("\n"), server.address))?;
         write_address(args.address_file.as_deref(), Some(server.address))?;
         let mut again = shutdown.clone();

@@ -1,5 +1,4 @@
-//! What several commands need: the job file read and checked, the store made absolute, the roots that
-//! may be read.
+//! Setup shared by commands: loading job files, resolving paths, and configuring the store and the allowed locations.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
@@ -17,28 +16,27 @@ use crate::failure::{Failure, exit_of};
 use crate::machine_memory::default_worker_memory;
 use crate::render::escape::escape_message;
 
-/// What allows more to a command that reads here.
-const HERE: &str = "allow its folder or bucket with `--allow-root DIR` or `--allow-root s3://BUCKET`; access that the tools of the \
-                    cloud do not know stands in SHEAF_STORES";
+/// Hint for a local command that accesses a location that is not allowed.
+const HERE: &str = "allow its directory or bucket with `--allow-root DIR` or `--allow-root s3://BUCKET`; credentials beyond the cloud provider's standard configuration go in SHEAF_STORES";
 
-/// A job file as read.
+/// A job file that has been read and validated.
 pub struct Loaded {
-    /// Its text.
+    /// The source text.
     pub source: Source,
-    /// Job and places.
+    /// The parsed job, with source locations.
     pub file: JobFile,
-    /// The folder it lies in.
+    /// The directory that contains the file.
     pub folder: PathBuf,
-    /// The environment variables that it has read.
+    /// The environment variables that the file references, with their values.
     pub env: BTreeMap<String, String>,
 }
 
-/// Reads a job file; everything wrong with it is shown at once.
+/// Reads and validates a job file. All errors are printed together.
 pub fn load(args: &FileArgs) -> Result<Loaded, Failure> {
     let name = args.file.display().to_string();
     let bytes = std::fs::read(&args.file).map_err(|e| {
         let exit = if e.kind() == std::io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
-        Failure::new(exit, format!("read job file {name}: {e}"))
+        Failure::new(exit, format!("failed to read job file {name}: {e}"))
     })?;
     let folder = folder_of(&args.file)?;
     let source = Source::from_bytes(name.clone(), &bytes).map_err(|d| Failure::usage(format!("{name}: {}", d.message)))?;
@@ -62,7 +60,7 @@ pub fn load(args: &FileArgs) -> Result<Loaded, Failure> {
 }
 
 impl Loaded {
-    /// Shows errors of the coordinator at their places in the file.
+    /// Prints the job errors in `fault` with their locations in the file, and returns the command's error.
     pub fn show(&self, fault: Fault) -> Failure {
         if fault.errors.is_empty() {
             return fault.into();
@@ -70,25 +68,26 @@ impl Loaded {
         self.show_errors(&fault.errors, exit_of(fault.kind))
     }
 
-    /// Shows job errors at their places.
+    /// Prints job errors with their locations in the file, and returns an error with the exit code `exit`.
     pub fn show_errors(&self, errors: &[JobError], exit: Exit) -> Failure {
         let diagnostics: Vec<Diagnostic> = errors.iter().map(|e| self.file.diagnose(e)).collect();
         Failure { exit, ..shown(&self.source, &diagnostics) }
     }
 }
 
+/// Prints diagnostics to standard error. The returned error has no message, so nothing is printed twice.
 fn shown(source: &Source, diagnostics: &[Diagnostic]) -> Failure {
     use std::io::IsTerminal as _;
     eprint!("{}", file::render(source, diagnostics, std::io::stderr().is_terminal()));
     Failure::new(Exit::Usage, "")
 }
 
-/// `--table` paths are relative to the current folder; URLs stay.
+/// Resolves `--table` paths against the current directory. URLs are unchanged.
 pub fn absolute_tables(tables: &[(String, String)]) -> Result<Vec<(String, String)>, Failure> {
     tables.iter().map(|(name, path)| Ok((name.clone(), absolute(path)?))).collect()
 }
 
-/// A path from the current folder as an absolute one; URLs stay.
+/// Resolves a path against the current directory. URLs are unchanged.
 pub fn absolute(path: &str) -> Result<String, Failure> {
     if path.contains("://") {
         return Ok(path.to_owned());
@@ -97,7 +96,8 @@ pub fn absolute(path: &str) -> Result<String, Failure> {
     Ok(absolute.map_err(|e| Failure::usage(format!("{path}: {e}")))?.to_string_lossy().into_owned())
 }
 
-/// The same path without `..`, each as the system follows it; what comes after the last one need not be there.
+/// Resolves each `..` as the operating system does, following symbolic links. The part after the last `..` need not
+/// exist.
 fn upwards(path: &Path) -> std::io::Result<PathBuf> {
     path.components().try_fold(PathBuf::new(), |mut so_far, part| {
         if part == Component::ParentDir {
@@ -110,33 +110,33 @@ fn upwards(path: &Path) -> std::io::Result<PathBuf> {
     })
 }
 
-/// The folder of a file, absolute, links followed.
+/// Returns the canonical path of the directory that contains `file`.
 pub fn folder_of(file: &Path) -> Result<PathBuf, Failure> {
     let absolute = std::fs::canonicalize(file).map_err(|e| Failure::usage(format!("{}: {e}", file.display())))?;
     Ok(absolute.parent().map_or_else(|| PathBuf::from("/"), Path::to_owned))
 }
 
-/// The clock in nanoseconds since 1970 UTC.
+/// Returns the current time in nanoseconds since the Unix epoch.
 pub fn now_ns() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as i64)
 }
 
-/// The clock in milliseconds since 1970 UTC.
+/// Returns the current time in milliseconds since the Unix epoch.
 pub fn now_ms() -> u64 {
     u64::try_from(now_ns() / 1_000_000).unwrap_or(0)
 }
 
-/// The store as an absolute location, made if it is a folder.
+/// Returns the absolute location of the store, and creates it if it is a local directory.
 pub fn store(args: &StoreArgs) -> Result<String, Failure> {
     let location = absolute(&args.store)?;
     if !is_remote(&location) {
         std::fs::create_dir_all(&location)
-            .map_err(|e| Failure::new(Exit::Failed, format!("create the store {location}: {e}")))?;
+            .map_err(|e| Failure::new(Exit::Failed, format!("failed to create the store {location}: {e}")))?;
     }
     Ok(location)
 }
 
-/// What may be read and written: the store and the given roots, folders and URLs of object stores.
+/// Returns options that allow access to the store and to `roots`, which are directories or object store URLs.
 pub fn store_options(store: &str, roots: &[PathBuf]) -> Result<StoreOptions, Failure> {
     let (named, mut local_roots): (Vec<PathBuf>, Vec<PathBuf>) =
         roots.iter().cloned().partition(|root| is_remote(&root.to_string_lossy()));
@@ -151,15 +151,16 @@ pub fn store_options(store: &str, roots: &[PathBuf]) -> Result<StoreOptions, Fai
     Ok(StoreOptions { local_roots, remotes, remedy: HERE.to_owned() })
 }
 
-/// What commands may read that have no store.
+/// Returns options that allow access to `roots` only, for commands that do not use a store.
 pub fn read_options(roots: &[PathBuf]) -> Result<StoreOptions, Failure> {
     let mut options = store_options("/", roots)?;
     options.local_roots.pop();
     Ok(options)
 }
 
-/// What `--allow` names: folders, and prefixes of object stores. `remedy` says whoever is refused which process has to be
-/// started with more of it.
+/// Returns options that allow access to the `--allow` locations, which are directories or object store prefixes.
+///
+/// `hint` is shown when access is denied. It names the process that needs another `--allow`.
 pub fn allowed(locations: &[String], remedy: &str) -> Result<StoreOptions, Failure> {
     let mut remotes = remotes()?;
     let mut local_roots = Vec::new();
@@ -171,15 +172,15 @@ pub fn allowed(locations: &[String], remedy: &str) -> Result<StoreOptions, Failu
         let folder = PathBuf::from(absolute(location)?);
         if !folder.is_dir() {
             let exit = if folder.exists() { Exit::Usage } else { Exit::NotFound };
-            return Err(Failure::new(exit, format!("--allow {location}: there is no such folder")));
+            return Err(Failure::new(exit, format!("--allow {location}: no such directory")));
         }
         local_roots.push(folder);
     }
     Ok(StoreOptions { local_roots, remotes, remedy: remedy.to_owned() })
 }
 
-/// Allows a prefix of an object store that somebody named: with the access that is known for its bucket, else with the one of
-/// the environment.
+/// Allows an object store prefix. It uses the credentials configured for the same bucket if there are any, and
+/// otherwise those from the environment.
 fn allow_remote(remotes: &mut Vec<Remote>, prefix: &str) {
     if !remotes.iter().any(|known| known.covers(prefix)) {
         let beside = remotes.iter().find(|known| known.is_beside(prefix)).map(|known| known.access.clone());
@@ -188,7 +189,7 @@ fn allow_remote(remotes: &mut Vec<Remote>, prefix: &str) {
     }
 }
 
-/// Variables that hold prefixes of object stores with their access; the second is as old as S3 alone.
+/// Environment variables that list object store prefixes with their credentials. `SHEAF_S3` is the legacy name.
 const ACCESS: [&str; 2] = ["SHEAF_STORES", "SHEAF_S3"];
 
 fn remotes() -> Result<Vec<Remote>, Failure> {
@@ -196,18 +197,18 @@ fn remotes() -> Result<Vec<Remote>, Failure> {
     for name in ACCESS {
         let Ok(text) = std::env::var(name) else { continue };
         let listed: Vec<Remote> = serde_json::from_str(&text)
-            .map_err(|e| Failure::usage(format!("{name} is not a JSON list of prefixes with their access: {e}")))?;
+            .map_err(|e| Failure::usage(format!("{name} must be a JSON list of object store prefixes with their access settings: {e}")))?;
         all.extend(listed);
     }
     Ok(all)
 }
 
-/// Opens stores in this process.
+/// Opens the object stores in this process.
 pub fn stores(options: StoreOptions) -> Result<Stores, Failure> {
     Ok(Stores::new(options)?)
 }
 
-/// The embedded cluster of a command.
+/// Returns the options for a command's embedded cluster.
 pub fn embedded(cluster: &ClusterArgs, workers: u32, store: String, stores: StoreOptions) -> EmbeddedOptions {
     EmbeddedOptions {
         workers,
@@ -236,7 +237,7 @@ mod tests {
         std::os::unix::fs::symlink(real.join("a/b"), real.join("link")).unwrap();
         let absolute = |path: &str| absolute(real.join(path).to_str().unwrap()).map(PathBuf::from).map_err(|f| f.message);
         assert_eq!(absolute("a/b/../store/*.parquet").unwrap(), real.join("a/store/*.parquet"));
-        // The folder above the one that a link leads to.
+        // `..` is the parent of the link's target.
         assert_eq!(absolute("link/../c").unwrap(), real.join("a/c"));
         assert_eq!(absolute("link/c").unwrap(), real.join("link/c"));
         assert!(absolute("none/../c").unwrap_err().contains("none/../c"));

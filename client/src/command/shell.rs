@@ -1,4 +1,4 @@
-//! `sheaf completions` and `sheaf man`: made from the command line's own description.
+//! Shell completions and man pages, generated from the clap definitions by `clap_complete` and `clap_mangen`.
 
 use std::path::Path;
 
@@ -16,16 +16,16 @@ pub fn completions(shell: clap_complete::Shell) -> Result<Exit, Failure> {
     print(&String::from_utf8_lossy(&script))
 }
 
-/// Writes manual pages of all commands, or prints that of `sheaf`.
+/// Writes the man pages of all commands to `dir`, or prints the page for `sheaf`.
 pub fn man(dir: Option<&Path>) -> Result<Exit, Failure> {
     let Some(dir) = dir else {
         let mut page = Vec::new();
         let rendered = clap_mangen::Man::new(Cli::command()).render(&mut page);
-        rendered.map_err(|e| Failure::new(Exit::Failed, format!("make the manual page: {e}")))?;
+        rendered.map_err(|e| Failure::new(Exit::Failed, format!("failed to render the man page: {e}")))?;
         return print(&String::from_utf8_lossy(&page));
     };
     std::fs::create_dir_all(dir)
         .and_then(|()| clap_mangen::generate_to(Cli::command(), dir))
-        .map_err(|e| Failure::new(Exit::Failed, format!("write manual pages to {}: {e}", dir.display())))?;
+        .map_err(|e| Failure::new(Exit::Failed, format!("failed to write man pages to {}: {e}", dir.display())))?;
     Ok(Exit::Done)
 }

@@ -1,4 +1,6 @@
-//! `sheaf sql`: a question to a cluster, and its rows as they come. Whoever stops listening stops the work.
+//! Ad-hoc SQL queries: `sheaf sql` sends a query to a cluster and streams the result.
+//!
+//! Dropping the gRPC stream cancels the query.
 
 use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
@@ -26,13 +28,13 @@ use crate::failure::{Failure, is_transient};
 use crate::render::{Align, Look, Phase, Progress, format, table as table_of};
 use crate::watch::interrupted;
 
-/// Rows of a table for people, unless more are asked for.
+/// Default row limit for table output.
 const TABLE_ROWS: u64 = 1_000;
 
-/// Longest statement that is read: longer ones are refused by the cluster, which says why.
+/// Maximum number of bytes read from standard input. The cluster rejects statements of this length with its own error.
 const MOST_SQL: u64 = 2 << 20;
 
-/// Asks a question.
+/// Runs an ad-hoc query and writes its result.
 pub async fn sql(args: SqlArgs) -> Result<Exit, Failure> {
     if args.functions {
         return functions(args.statement.as_deref().unwrap_or_default(), args.output);
@@ -60,7 +62,7 @@ pub async fn sql(args: SqlArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// The functions that have a word in their name or description.
+/// Lists the SQL functions whose name or description contains `word`.
 fn functions(word: &str, output: Option<RowFormat>) -> Result<Exit, Failure> {
     let word = word.to_lowercase();
     let has = |f: &Known| [&f.name, &f.about].into_iter().chain(&f.also).any(|text| text.to_lowercase().contains(&word));
@@ -73,15 +75,15 @@ fn functions(word: &str, output: Option<RowFormat>) -> Result<Exit, Failure> {
     }
     let look = Look::stdout();
     let row = |f: Known| vec![f.usage, f.kind.to_owned(), f.about];
-    let columns = [("function", Align::Left), ("kind", Align::Left), ("what", Align::Left)];
+    let columns = [("function", Align::Left), ("kind", Align::Left), ("description", Align::Left)];
     print(&table_of(&look, &columns, &found.into_iter().map(row).collect::<Vec<_>>()))
 }
 
-/// Says what is to be said once all rows are in.
+/// Completes the output and prints warnings. Fails if the result exceeded `--max-bytes`.
 fn finish(args: &SqlArgs, answer: Answer, end: &v1::QueryEnd) -> Result<Exit, Failure> {
     if end.cut() == v1::QueryCut::Bytes {
         let most = format::bytes(args.max_bytes.unwrap_or_default());
-        let message = format!("the answer has more than {most}: take fewer columns or rows, or give a larger --max-bytes");
+        let message = format!("the result is larger than {most}; select fewer columns or rows, or increase --max-bytes");
         return Err(Failure::new(Exit::Limit, message));
     }
     let more = end.cut() == v1::QueryCut::Rows;
@@ -92,7 +94,7 @@ fn finish(args: &SqlArgs, answer: Answer, end: &v1::QueryEnd) -> Result<Exit, Fa
     Ok(Exit::Done)
 }
 
-/// By what is asked for, else by the ending of the file.
+/// Returns the requested output format, or infers it from the file extension.
 fn format_of(asked: Option<RowFormat>, to: Option<&Path>) -> Result<RowFormat, Failure> {
     let ending = to.and_then(|path| path.extension()).map(|ending| ending.to_string_lossy().to_ascii_lowercase());
     match (asked, to, ending.as_deref()) {
@@ -103,7 +105,7 @@ fn format_of(asked: Option<RowFormat>, to: Option<&Path>) -> Result<RowFormat, F
         (None, _, Some("parquet" | "pq")) => Ok(RowFormat::Parquet),
         (None, _, Some("arrows")) => Ok(RowFormat::Arrow),
         (None, Some(path), _) => {
-            let message = format!("the ending of {} says no format: give -o csv, json, parquet, arrow or table", path.display());
+            let message = format!("cannot infer the format from the extension of {}; specify -o csv, json, parquet, arrow or table", path.display());
             Err(Failure::usage(message))
         }
     }
@@ -116,7 +118,7 @@ fn request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryRequest, Fai
         Ok((name.clone(), param))
     };
     let params = args.set.iter().map(param).collect::<Result<std::collections::BTreeMap<_, _>, _>>()?;
-    let as_json = |e: serde_json::Error| Failure::new(Exit::Failed, format!("write the request: {e}"));
+    let as_json = |e: serde_json::Error| Failure::new(Exit::Failed, format!("failed to serialize the request: {e}"));
     let usual = if format == RowFormat::Table { TABLE_ROWS } else { 0 };
     Ok(v1::RunQueryRequest {
         sql: statement(args.statement.as_deref())?,
@@ -131,46 +133,47 @@ fn request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryRequest, Fai
     })
 }
 
-/// A table of the command line; how text is written matters only where there is text.
+/// Builds a table from a `--table` flag. The CSV options only affect delimited text files.
 pub fn table((name, path): (String, String), text: &TextArgs) -> Table {
     Table { csv: text.options(), ..Table::at(name, path) }
 }
 
-/// The statement of the command line, or what standard input says.
+/// Returns the SQL statement from the command line, or reads it from standard input.
 fn statement(given: Option<&str>) -> Result<String, Failure> {
     if let Some(text) = given.filter(|text| *text != "-") {
         return Ok(text.to_owned());
     }
     let input = std::io::stdin();
     if given.is_none() && input.is_terminal() {
-        return Err(Failure::usage("give a statement: sheaf sql \"SELECT …\", or send one to standard input"));
+        return Err(Failure::usage("no SQL statement given; run sheaf sql \"SELECT …\", or pipe one to standard input"));
     }
     let mut text = String::new();
     let read = input.lock().take(MOST_SQL).read_to_string(&mut text);
-    read.map_err(|e| Failure::usage(format!("read the statement from standard input: {e}")))?;
+    read.map_err(|e| Failure::usage(format!("failed to read the statement from standard input: {e}")))?;
     Ok(text)
 }
 
-/// Bars on a terminal, unless rows are shown on it at the same time.
+/// Returns a progress display. It is shown only on a terminal, and not while rows are streamed to that terminal.
 fn progress(args: &SqlArgs, format: RowFormat) -> Progress {
     let shares = args.to.is_none() && format != RowFormat::Table && std::io::stdout().is_terminal();
     if args.quiet || args.explain || shares || !std::io::stderr().is_terminal() { Progress::quiet() } else { Progress::stderr() }
 }
 
-/// How a question went.
+/// Outcome of a query.
 enum End {
-    /// All rows that were wanted are in.
+    /// All requested rows were received.
     Rows(v1::QueryEnd),
-    /// How it would be answered.
+    /// The query plan, for `--explain`.
     Plan(String),
-    /// Nobody reads any more.
+    /// The reader of the output closed the pipe.
     Gone,
 }
 
+/// Runs the query on a running cluster, or on an embedded one if `--workers` is given.
 async fn ask(args: &SqlArgs, request: v1::RunQueryRequest, answer: &mut Answer, progress: &Progress) -> Result<End, Failure> {
     let Some(workers) = args.workers else {
         let place = place(&args.connect).map_err(|failure| match failure.exit {
-            Exit::Usage => Failure::usage(format!("{}; or --workers N for a cluster of this command's own", failure.message)),
+            Exit::Usage => Failure::usage(format!("{}; or use --workers N to start an embedded cluster", failure.message)),
             _ => failure,
         })?;
         let client = connect_to_ask(&place).await?;
@@ -188,7 +191,7 @@ async fn ask(args: &SqlArgs, request: v1::RunQueryRequest, answer: &mut Answer, 
             biased;
             end = listen(client, request, answer, progress) => end,
             why = cluster.given_up() => Err(Failure::new(Exit::Failed, why)),
-            // The cluster is ended below, so that no process is left.
+            // Do not return early: the cluster is stopped below, so that no process is left behind.
             () = interrupted() => Err(cancelled()),
         },
     };
@@ -198,20 +201,20 @@ async fn ask(args: &SqlArgs, request: v1::RunQueryRequest, answer: &mut Answer, 
     Ok(end)
 }
 
-/// A call that is dropped cancels its query.
+/// Returns the error for Ctrl-C. Dropping the gRPC call has already cancelled the query.
 fn cancelled() -> Failure {
     Failure::new(Exit::Interrupted, "interrupted; the query was cancelled")
 }
 
-/// What the embedded cluster may read.
+/// Returns the locations that the embedded cluster may read.
 fn roots(args: &SqlArgs) -> Result<Vec<PathBuf>, Failure> {
-    let here = std::env::current_dir().map_err(|e| Failure::new(Exit::Failed, format!("find the current folder: {e}")))?;
+    let here = std::env::current_dir().map_err(|e| Failure::new(Exit::Failed, format!("failed to determine the current directory: {e}")))?;
     let tables = setup::absolute_tables(&args.table)?;
     let given = tables.iter().filter_map(|(_, path)| root_of(path));
     Ok(std::iter::once(here).chain(args.allow_root.iter().cloned()).chain(given).collect())
 }
 
-/// Takes in an answer.
+/// Sends the query and passes the streamed result to `writer`.
 async fn listen(
     mut client: QueryClient,
     request: v1::RunQueryRequest,
@@ -223,7 +226,7 @@ async fn listen(
     let phase = progress.phase("query", None, "tasks");
     let end = loop {
         let Some(part) = parts.message().await.map_err(broken_off)? else {
-            return Err(Failure::new(Exit::Unreachable, "the coordinator ended the answer before its end"));
+            return Err(Failure::new(Exit::Unreachable, "the coordinator closed the stream before the result was complete"));
         };
         match part.part {
             Some(Part::Rows(piece)) => {
@@ -241,7 +244,7 @@ async fn listen(
             Some(Part::Plan(text)) => plan = Some(text),
             Some(Part::End(v1::QueryEnd { error: Some(error), .. })) => return Err(Fault::from(domain_error(error)).into()),
             Some(Part::End(end)) => break plan.map_or(End::Rows(end), End::Plan),
-            // A newer coordinator may say more.
+            // Ignore message types from a newer coordinator.
             None => {}
         }
     };
@@ -249,7 +252,7 @@ async fn listen(
     Ok(end)
 }
 
-/// Why an answer ended early.
+/// Converts the gRPC status of an interrupted result stream to a command error.
 fn broken_off(status: tonic::Status) -> Failure {
     match status.code() {
         tonic::Code::Cancelled if !is_transient(&status) => Failure::new(Exit::Cancelled, status.message()),

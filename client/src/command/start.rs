@@ -1,4 +1,4 @@
-//! `sheaf cluster start`: a coordinator and worker processes on this machine, until they are told to end.
+//! Local cluster: `sheaf cluster start` runs a coordinator and worker processes on this machine until it is stopped.
 
 use std::io::Read as _;
 
@@ -13,7 +13,7 @@ use crate::embedded::{Embedded, EmbeddedOptions};
 use crate::failure::Failure;
 use crate::watch::interrupted;
 
-/// Jobs that run at the same time, as many as on a cluster that stands.
+/// Maximum number of concurrent jobs, the same as the default of `sheaf coordinator`.
 const RUNNING_JOBS: usize = 4;
 
 /// Runs until Ctrl-C or SIGTERM.
@@ -43,17 +43,17 @@ pub async fn start(args: StartArgs) -> Result<Exit, Failure> {
     ended
 }
 
-/// Resolves when standard input ends. What comes until then is passed over.
+/// Waits until standard input is closed. Any input is discarded.
 async fn end_of_input() {
     let (ended, end) = tokio::sync::oneshot::channel::<()>();
-    // A thread of its own: a read that waits would hold up the end of the runtime.
+    // Use a dedicated thread, because a blocking read on a tokio thread would delay the runtime's shutdown.
     let read = move || {
         let mut bytes = [0; 256];
         while std::io::stdin().read(&mut bytes).is_ok_and(|read| read > 0) {}
         drop(ended);
     };
     match std::thread::Builder::new().name("input".into()).spawn(read) {
-        // Either way the sender is gone when nothing more comes.
+        // The sender is dropped on end of input and on a read error.
         Ok(_) => drop(end.await),
         Err(_) => std::future::pending().await,
     }

@@ -1,5 +1,7 @@
-//! `sheaf submit` and `sheaf jobs retry`: an order goes to the cluster exactly once, and is watched if
-//! the user wants to.
+//! Job submission: `sheaf submit`, `sheaf jobs retry` and `sheaf jobs watch`.
+//!
+//! Every request carries an idempotency key, so it can be retried after a connection failure and still creates exactly
+//! one job.
 
 use std::time::{Duration, Instant};
 
@@ -21,16 +23,16 @@ use crate::render::Progress;
 use crate::render::jobs::estimate_text;
 use crate::watch::{Ended, follow, interrupted};
 
-/// Time for which a submit is tried again when the connection breaks under it.
+/// Total time for which a submission is retried after connection failures.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Pause between two tries.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Submits a job file.
 pub async fn submit(args: SubmitArgs) -> Result<Exit, Failure> {
     if args.patience.timeout.is_some() && !args.watch && !args.wait {
-        return Err(Failure::usage("--timeout says how long to stay with the job: give --wait or --watch with it"));
+        return Err(Failure::usage("--timeout requires --wait or --watch"));
     }
     let loaded = setup::load(&args.file)?;
     let place = place(&args.ask.connect)?;
@@ -39,7 +41,7 @@ pub async fn submit(args: SubmitArgs) -> Result<Exit, Failure> {
         job.name.clone_from(name);
     }
     let order =
-        serde_json::to_string(&Order::Run { job }).map_err(|e| Failure::new(Exit::Failed, format!("write the order: {e}")))?;
+        serde_json::to_string(&Order::Run { job }).map_err(|e| Failure::new(Exit::Failed, format!("failed to serialize the job request: {e}")))?;
     let request = v1::SubmitJobRequest {
         idempotency_key: args.key.clone().unwrap_or_else(own_key),
         order,
@@ -70,7 +72,7 @@ pub async fn submit(args: SubmitArgs) -> Result<Exit, Failure> {
     stay.with(&place, client, &taken.job, |error| loaded.show_errors(&[error], Exit::Usage)).await
 }
 
-/// Submits the order of an earlier job again.
+/// Resubmits the request of an earlier job as a new job.
 pub async fn retry(args: RetryArgs) -> Result<Exit, Failure> {
     let place = place(&args.ask.connect)?;
     let mut client = connect(&place).await?;
@@ -93,7 +95,7 @@ pub async fn retry(args: RetryArgs) -> Result<Exit, Failure> {
     stay.with(&place, client, &taken.job, |error| Fault::from(error).into()).await
 }
 
-/// Watches a job that is there already.
+/// Watches an existing job until it ends.
 pub async fn watch(args: WatchArgs) -> Result<Exit, Failure> {
     let place = place(&args.ask.connect)?;
     let mut client = connect(&place).await?;
@@ -103,12 +105,12 @@ pub async fn watch(args: WatchArgs) -> Result<Exit, Failure> {
     stay.with(&place, client, &job, |error| Fault::from(error).into()).await
 }
 
-/// A key that no other invocation has: the order goes in once, however often it is sent.
+/// Returns a unique idempotency key, so that the job is created only once however often the request is sent.
 fn own_key() -> String {
     format!("once-{}", ulid::Ulid::new())
 }
 
-/// Sends an order that has a key, again when the connection breaks under it: the key makes that safe.
+/// Sends a request, and reconnects and retries after transient errors. The idempotency key makes that safe.
 async fn send<T, F>(place: &Place, client: &mut Client, call: impl Fn(Client) -> F) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, Status>>,
@@ -122,18 +124,18 @@ where
         if !is_transient(&status) || began.elapsed() > PATIENCE {
             return Err(status.into());
         }
-        eprintln!("the coordinator at {} went away ({}); trying again with the same key", place.target.address, status.message());
+        eprintln!("lost the connection to the coordinator at {} ({}); retrying with the same idempotency key", place.target.address, status.message());
         tokio::time::sleep(PAUSE).await;
         match connect(place).await {
             Ok(fresh) => *client = fresh,
             Err(failure) if failure.exit != Exit::Unreachable || began.elapsed() > PATIENCE => return Err(failure),
-            // The next try says the same of the old connection.
+            // The next attempt fails on the old connection and reports the error.
             Err(_) => {}
         }
     }
 }
 
-/// An order that the cluster has taken.
+/// A job that the cluster has accepted.
 struct Taken {
     job: String,
     fresh: bool,
@@ -142,14 +144,14 @@ struct Taken {
 }
 
 impl Taken {
-    /// Says on standard error what the cluster has taken, and what it will take.
+    /// Prints the job ID and the resource estimate to standard error.
     fn announce(&self, quiet: bool) {
         if quiet {
             return;
         }
         match (&self.retry_of, self.fresh) {
-            (_, false) => eprintln!("job {} was submitted under this key before", self.job),
-            (Some(old), true) => eprintln!("job {} tries {old} again", self.job),
+            (_, false) => eprintln!("job {} was already submitted with this key", self.job),
+            (Some(old), true) => eprintln!("job {} is a retry of {old}", self.job),
             (None, true) => eprintln!("job {}", self.job),
         }
         if let Some(estimate) = &self.estimate {
@@ -170,7 +172,7 @@ impl Taken {
     }
 }
 
-/// An estimate for programs.
+/// Returns a resource estimate as JSON.
 pub fn estimate_json(e: &v1::JobEstimate) -> serde_json::Value {
     json!({
         "rows": e.rows,
@@ -183,7 +185,7 @@ pub fn estimate_json(e: &v1::JobEstimate) -> serde_json::Value {
     })
 }
 
-/// How to stay with a job.
+/// Settings for waiting on a job.
 struct Stay {
     timeout: Option<Duration>,
     output: Format,
@@ -191,7 +193,8 @@ struct Stay {
 }
 
 impl Stay {
-    /// Stays until the job ends, the time is over or the user detaches; prints the result.
+    /// Waits until the job ends, the timeout expires or the user detaches with Ctrl-C. Prints the result if the job
+    /// ended.
     async fn with(
         self,
         place: &Place,
@@ -200,7 +203,7 @@ impl Stay {
         show: impl FnOnce(JobError) -> Failure,
     ) -> Result<Exit, Failure> {
         let progress = if self.quiet { Progress::quiet() } else { Progress::stderr() };
-        let goes_on = format!("the job goes on; `sheaf jobs watch {job}` attaches again");
+        let goes_on = format!("the job is still running; reattach with `sheaf jobs watch {job}`");
         let ended = tokio::select! {
             biased;
             ended = within(self.timeout, &goes_on, follow(place, client, job, &progress)) => ended?,

@@ -1,4 +1,4 @@
-//! `sheaf top`: the cluster on one screen, or one snapshot of it for programs.
+//! Cluster dashboard: `sheaf top` shows a live terminal UI (ratatui), or prints one snapshot as text or JSON.
 
 use std::io::IsTerminal as _;
 
@@ -10,10 +10,10 @@ use crate::connect::{Place, connect, place};
 use crate::failure::Failure;
 use crate::top::{Connect, History, Screen, Snapshot, draw, live, take};
 
-/// Log lines of a single snapshot.
+/// Number of log lines in a printed snapshot.
 const LINES: usize = 10;
 
-/// Shows the cluster until the user leaves, or once.
+/// Runs the dashboard until the user quits, or prints one snapshot with `--once`.
 pub fn top(args: TopArgs) -> Result<Exit, Failure> {
     let place = place(&args.connect)?;
     if args.once {
@@ -24,11 +24,11 @@ pub fn top(args: TopArgs) -> Result<Exit, Failure> {
         };
     }
     if args.output == Format::Json {
-        return Err(Failure::usage("`-o json` needs --once: a screen is no JSON"));
+        return Err(Failure::usage("`-o json` requires --once"));
     }
     if !std::io::stdout().is_terminal() || !std::io::stdin().is_terminal() {
         let message =
-            "standard input and output are not a terminal; `sheaf top --once` prints one snapshot, `-o json` for programs";
+            "standard input or output is not a terminal; use `sheaf top --once` to print one snapshot, and add `-o json` for scripts";
         return Err(Failure::usage(message));
     }
     let address = place.target.address.clone();
@@ -48,15 +48,16 @@ fn connector(place: Place) -> Connect {
     })
 }
 
-/// The screen as text, as wide as the terminal and as high as it needs to be. Of the log only the newest that matter.
+/// Renders the dashboard as text, as wide as the terminal and as tall as needed. Only the latest non-debug log lines
+/// are included.
 fn drawn(snapshot: &Snapshot) -> Result<String, Failure> {
     let mut snapshot = snapshot.clone();
     snapshot.log.retain(|line| line.level != "debug");
     snapshot.log.drain(..snapshot.log.len().saturating_sub(LINES));
     let snapshot = &snapshot;
-    let failed = |e: &dyn std::fmt::Display| Failure::new(Exit::Failed, format!("draw: {e}"));
+    let failed = |e: &dyn std::fmt::Display| Failure::new(Exit::Failed, format!("failed to render the dashboard: {e}"));
     let width = comfy_table::Table::new().width().unwrap_or(120).clamp(40, 200);
-    // High enough that every table has room in its share; what stays empty is left out below.
+    // Choose a height at which every table fits in its share of the screen. Empty lines are removed below.
     let rows = snapshot.rows().len().max(snapshot.workers.len()) + snapshot.query_lines();
     let height = u16::try_from(rows * 3 + 40).unwrap_or(u16::MAX).min(400);
     let mut history = History::default();
@@ -67,6 +68,6 @@ fn drawn(snapshot: &Snapshot) -> Result<String, Failure> {
     let buffer = terminal.backend().buffer();
     let line = |y: u16| (0..width).map(|x| buffer[(x, y)].symbol()).collect::<String>().trim_end().to_owned();
     let empty = |line: &String| line.strip_prefix('│').and_then(|l| l.strip_suffix('│')).is_some_and(|l| l.trim().is_empty());
-    // The keys in the last line are none here.
+    // Omit the last line, which lists the key bindings.
     Ok((0..height - 1).map(line).filter(|line| !empty(line)).collect::<Vec<_>>().join("\n"))
 }

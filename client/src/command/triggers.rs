@@ -1,4 +1,4 @@
-//! `sheaf triggers`.
+//! Scheduled and event-driven jobs: `sheaf triggers add`, `list`, `show` and `remove`.
 
 use serde_json::{Value, json};
 use sheaf_proto::MAX_MESSAGE_BYTES;
@@ -13,7 +13,7 @@ use crate::connect::place;
 use crate::failure::Failure;
 use crate::render::triggers::{card, list};
 
-/// Asks the cluster.
+/// Runs a `sheaf triggers` subcommand against the cluster.
 pub async fn triggers(command: TriggersCommand) -> Result<Exit, Failure> {
     let ask = match &command {
         TriggersCommand::Add(args) => &args.trigger.ask,
@@ -42,18 +42,20 @@ pub async fn triggers(command: TriggersCommand) -> Result<Exit, Failure> {
         TriggersCommand::Show(args) => {
             let found = all().await?.into_iter().find(|standing| standing.trigger.name == args.name);
             found.ok_or_else(|| {
-                Failure::new(Exit::NotFound, format!("there is no trigger `{}`; `sheaf triggers list` shows them", args.name))
+                Failure::new(Exit::NotFound, format!("trigger `{}` not found; see `sheaf triggers list`", args.name))
             })?
         }
         TriggersCommand::Add(args) => read(&client.put_trigger(request(args, place.namespace)?).await?.get_ref().standing)?,
         TriggersCommand::Remove(args) => {
             client.remove_trigger(v1::RemoveTriggerRequest { name: args.name.clone() }).await?;
-            return show(ask.output, &json!({"removed": args.name}), |_, _| format!("trigger {} is removed", args.name));
+            return show(ask.output, &json!({"removed": args.name}), |_, _| format!("removed trigger {}", args.name));
         }
     };
     show(ask.output, &json!(one), |_, look| card(&one, look))
 }
 
+/// Builds the request that adds a trigger. It includes the job file's text, its overrides and the environment variables
+/// that it references.
 fn request(args: &AddTriggerArgs, namespace: String) -> Result<v1::PutTriggerRequest, Failure> {
     let cause = match (&args.cron, &args.on_files, &args.on_limit) {
         (Some(cron), ..) => {

@@ -1,4 +1,4 @@
-//! Query results that go to an object store: they are written to a temporary file and uploaded when complete.
+//! Upload of query results to an object store. The result is written to a temporary file and uploaded when complete.
 
 use std::path::{Path, PathBuf};
 
@@ -25,9 +25,9 @@ impl PendingUpload {
         stores.check_written(location).map_err(Fault::from)?;
         let (_, path) = stores.resolve(location).map_err(Fault::from)?;
         if location.ends_with('/') || path.as_ref().is_empty() {
-            return Err(Failure::usage(format!("--to {location}: this is a folder; name a file")));
+            return Err(Failure::usage(format!("--to {location}: expected a file, got a directory")));
         }
-        let folder = TempDir::new().map_err(|e| Failure::new(Exit::Failed, format!("create a temporary folder: {e}")))?;
+        let folder = TempDir::new().map_err(|e| Failure::new(Exit::Failed, format!("failed to create a temporary directory: {e}")))?;
         Ok(Some(Self { stores, location: location.to_owned(), folder }))
     }
 

@@ -1,5 +1,7 @@
-//! `sheaf worker`: a worker process. Those of an embedded cluster get secret and stores through the
-//! environment; those started by hand find them in flags and contexts.
+//! Worker process: `sheaf worker`.
+//!
+//! Workers of an embedded cluster get their secret and allowed locations from environment variables. Standalone workers
+//! get them from flags and contexts.
 
 use std::path::PathBuf;
 
@@ -17,10 +19,10 @@ use crate::embedded::STORES_VARIABLE;
 use crate::failure::Failure;
 use crate::machine_memory::default_worker_memory;
 
-/// What allows more to a worker.
-const REMEDY: &str = "this worker has to be started with `--allow` for it, as its coordinator";
+/// Hint for a worker that accesses a location that is not allowed.
+const REMEDY: &str = "start this worker with `--allow` for this location, like its coordinator";
 
-/// Runs until it is asked to leave.
+/// Runs a worker until it is drained or stopped.
 pub fn worker(args: WorkerArgs) -> Result<Exit, Failure> {
     let memory_bytes = args.memory.unwrap_or_else(|| default_worker_memory(1));
     allocator::settle_for(memory_bytes);
@@ -32,7 +34,7 @@ pub fn worker(args: WorkerArgs) -> Result<Exit, Failure> {
     };
     if let Some(spill) = &args.spill {
         std::fs::create_dir_all(spill)
-            .map_err(|e| Failure::new(Exit::Failed, format!("create the spill folder {}: {e}", spill.display())))?;
+            .map_err(|e| Failure::new(Exit::Failed, format!("failed to create the spill directory {}: {e}", spill.display())))?;
     }
     let cores = || std::thread::available_parallelism().map_or(1, usize::from);
     let options = WorkerOptions {
@@ -57,25 +59,27 @@ pub fn worker(args: WorkerArgs) -> Result<Exit, Failure> {
     }
 }
 
-/// A worker of an embedded cluster: all comes from its parent, nothing from the user's contexts.
+/// Returns the connection and store settings for a worker of an embedded cluster. They come from the parent process,
+/// never from the user's contexts.
 fn embedded(args: &WorkerArgs, stores: &str) -> Result<(Target, StoreOptions), Failure> {
-    let stores = serde_json::from_str(stores).map_err(|e| Failure::usage(format!("read {STORES_VARIABLE}: {e}")))?;
+    let stores = serde_json::from_str(stores).map_err(|e| Failure::usage(format!("failed to parse {STORES_VARIABLE}: {e}")))?;
     let trust = from_env(&environment)?.ok_or_else(|| Failure::usage(format!("{SECRET_VARIABLE} is not set")))?;
     Ok((Target { address: args.join.clone(), trust }, stores))
 }
 
-/// A worker with a join token has a certificate of its own, the kept one or a new one.
+/// Returns the connection and store settings for a worker with a join token. It reuses its stored certificate or
+/// requests a new one.
 fn enrolled(args: &WorkerArgs, name: &str) -> Result<(Target, StoreOptions), Failure> {
     let (Some(token), Some(state)) = (&args.token_file, &args.state) else {
-        return Err(Failure::usage("--token-file and --state belong together"));
+        return Err(Failure::usage("--token-file and --state must be used together"));
     };
     let joining = join_patiently(&args.join, token, name, state, args.give_up_after);
     let target = wait(async { Ok(joining.await?) })?;
     Ok((target, setup::allowed(&args.allow, REMEDY)?))
 }
 
-/// A worker started by hand may read and write what was typed, or what the coordinator on the same
-/// machine allows.
+/// Returns the connection and store settings for a standalone worker. It may access the `--allow` locations or, without
+/// that flag, those of a coordinator on the same machine.
 fn by_hand(args: &WorkerArgs) -> Result<(Target, StoreOptions), Failure> {
     let connect = ConnectArgs { addr: Some(args.join.clone()), context: None, proof: args.proof.clone() };
     let place = place(&connect)?;
@@ -86,7 +90,7 @@ fn by_hand(args: &WorkerArgs) -> Result<(Target, StoreOptions), Failure> {
     Ok((place.target, stores))
 }
 
-/// The machine's name, for people.
+/// Returns the host name, which is the worker's default display name.
 fn machine_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     if name.trim().is_empty() { "worker".to_owned() } else { name.trim().to_owned() }

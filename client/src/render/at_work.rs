@@ -1,4 +1,7 @@
-//! A model at work, as tables for the terminal and the report alike: an observation, their course, the changes of aliases.
+//! Model monitoring tables: drift metrics, the history of observations, and the history of aliases.
+//!
+//! An observation is the result of comparing a set of production rows with a model's training data. The tables are
+//! shared by the terminal output and the HTML report.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +15,11 @@ use super::tables::Align::{Left, Right, Whole};
 use super::value::{format_optional, shown};
 use super::{Look, Mark, format, report, wrap};
 
-/// Figures of columns that a table has room for.
+/// The drift metrics that are shown for each column.
 const SHOWN: [&str; 6] = ["psi", "jensen_shannon", "ks", "wasserstein", "unseen", "null_share"];
-/// Broken limits that a line of the history names, and lines below an observation.
+/// Maximum number of violated thresholds that one row of the history lists by name.
 const NAMED: usize = 3;
+/// Maximum number of violations, and of notes, that are listed below an observation.
 const LINES: usize = 20;
 
 /// The drift or quality metrics of one column or slice, by name.
@@ -25,7 +29,7 @@ fn items(value: &Value) -> impl DoubleEndedIterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-/// The columns of an observation with their figures, the one that has drifted most first.
+/// Returns the columns of an observation with their drift metrics, sorted by descending PSI.
 pub fn drifted(seen: &Observation) -> Vec<(&String, &SubjectMetrics)> {
     let mut columns: Vec<_> = seen.figures.iter().collect();
     columns.retain(|(_, figures)| FIGURES.iter().any(|figure| figures.contains_key(figure.name)));
@@ -34,7 +38,7 @@ pub fn drifted(seen: &Observation) -> Vec<(&String, &SubjectMetrics)> {
     columns
 }
 
-/// Its columns, and its slices.
+/// Returns the tables of an observation: drift by column, and predictions by slice.
 pub fn figures(seen: &Observation) -> Vec<Sheet> {
     let sheet = |title: String, first, names: &[&str], subjects: Vec<(&String, &SubjectMetrics)>| {
         let cell = |figures: &SubjectMetrics, name: &str| {
@@ -49,7 +53,7 @@ pub fn figures(seen: &Observation) -> Vec<Sheet> {
         (!subjects.is_empty()).then(|| Sheet::new(title, first, names.iter().copied(), subjects.iter().map(row).collect()))
     };
     let slices = seen.figures.iter().filter(|(_, figures)| figures.contains_key("share")).collect();
-    let title = format!("{} rows beside those that {} was trained on", format::count(seen.rows), seen.model);
+    let title = format!("data drift: {} rows compared with the training data of {}", format::count(seen.rows), seen.model);
     let sheets = [
         sheet(title, "column", &SHOWN, drifted(seen)),
         sheet("predictions by slice".to_owned(), "slice", &["share", "mean_score", "selection_rate"], slices),
@@ -57,19 +61,19 @@ pub fn figures(seen: &Observation) -> Vec<Sheet> {
     sheets.into_iter().flatten().collect()
 }
 
-/// What is said of a limit of an observation.
+/// Describes one threshold of an observation: the metric's value, its bounds, and when the violation began.
 pub fn verdict(seen: &Observation, limit: &Verdict) -> String {
     let (name, side) = (&limit.name, |bound: Option<f64>, word| bound.map(|x| format!(", {word} {x}")).unwrap_or_default());
-    let since = seen.standing.get(name).map(|since| format!("; broken since {since}")).unwrap_or_default();
+    let since = seen.standing.get(name).map(|since| format!("; violated since {since}")).unwrap_or_default();
     format!(
         "{name} is {}{}{}{since}",
         format_optional(limit.value),
-        side(limit.min, "allowed from"),
-        side(limit.max, "allowed up to")
+        side(limit.min, "minimum"),
+        side(limit.max, "maximum")
     )
 }
 
-/// The part `monitor` of a result.
+/// Renders the `monitor` section of a job result.
 pub(super) fn seen(result: &JobResult, look: &Look) -> Option<String> {
     let seen = result.monitor.as_ref()?;
     let line = |mark, said: String| format!("  {} {}\n", look.mark(mark), wrap(&said, look.width - 7, 7));
@@ -79,24 +83,24 @@ pub(super) fn seen(result: &JobResult, look: &Look) -> Option<String> {
     let kept = judged - seen.broken().count();
     lines.extend(
         (kept > 0)
-            .then(|| line(Mark::Good, format!("{} kept: {kept}", if kept == judged { "all are" } else { "others that are" }))),
+            .then(|| line(Mark::Good, format!("{} passed: {kept}", if kept == judged { "all checks" } else { "other checks" }))),
     );
     Some(
         figures(seen)
             .iter()
             .map(|sheet| sheet.text(look))
-            .chain(report::section(look, "limits at work", lines))
+            .chain(report::section(look, "monitoring checks", lines))
             .collect::<Vec<_>>()
             .join("\n"),
     )
 }
 
-/// A list of observations, the newest first.
+/// Returns a table of observations, newest first.
 pub fn observations(all: &[Observation]) -> Sheet {
     let row = |seen: &Observation| {
         let mut names: Vec<String> = seen.broken().take(NAMED).map(|limit| limit.name.clone()).collect();
         names.extend(seen.broken().nth(NAMED).map(|_| format!("{} more", seen.broken().count() - NAMED)));
-        names.extend(seen.limits.is_empty().then(|| "(not judged)".to_owned()));
+        names.extend(seen.limits.is_empty().then(|| "(not checked)".to_owned()));
         let most = drifted(seen)
             .first()
             .map(|(column, figures)| format!("{column} {}", format_optional(figures.get("psi").copied())))
@@ -105,12 +109,12 @@ pub fn observations(all: &[Observation]) -> Sheet {
     };
     Sheet::of(
         "observations",
-        &[("at", Whole), ("model", Left), ("by", Left), ("rows", Right), ("largest psi", Left), ("broken", Left)],
+        &[("time", Whole), ("model", Left), ("source", Left), ("rows", Right), ("max PSI", Left), ("violations", Left)],
         all.iter().rev().map(row).collect(),
     )
 }
 
-/// A list of changes of aliases, the newest first.
+/// Returns a table of alias changes, newest first.
 pub fn changes(all: &Value) -> Sheet {
     let row = |change: &Value| {
         let mut cells = ["at", "alias", "version", "before", "by", "why"].map(|key| shown(&change[key]));
@@ -121,7 +125,7 @@ pub fn changes(all: &Value) -> Sheet {
     };
     Sheet::of(
         "aliases",
-        &[("from", Whole), ("alias", Left), ("version", Right), ("before", Right), ("by", Left), ("why", Left)],
+        &[("time", Whole), ("alias", Left), ("version", Right), ("previous", Right), ("changed by", Left), ("reason", Left)],
         items(all).rev().map(row).collect(),
     )
 }

@@ -1,6 +1,6 @@
-//! What checks came to, as text, with the first rows that break one.
+//! Data quality check results, with example rows below each failed check.
 //!
-//! Keys read, all optional: `checks [{name, passed, severity, violations, rows, message, examples {columns, rows}}]`.
+//! Reads these optional keys: `checks [{name, passed, severity, violations, rows, message, examples {columns, rows}}]`.
 
 use serde_json::{Value, json};
 use sheaf_dataflow::checks::CheckOutcome;
@@ -12,10 +12,10 @@ use super::tables::{self, Align};
 use super::value::shown;
 use super::{Look, Mark, format, wrap};
 
-/// Widest value of an example.
+/// Maximum width of a value in an example row, in characters.
 const WIDEST: usize = 24;
 
-/// A line for each check.
+/// Renders the `checks` section, with one line per check.
 pub(super) fn checks(result: &JobResult, look: &Look) -> Option<String> {
     section(look, "checks", result.checks.iter().flatten().map(|check| line(check, look) + &examples(check, look)).collect())
 }
@@ -36,7 +36,7 @@ fn line(check: &CheckOutcome, look: &Look) -> String {
     format!("  {} {}\n", look.mark(mark), wrap(&words, look.width - 7, 4))
 }
 
-/// The rows that break a check, with as many of their columns as fit.
+/// Renders example rows that violate a check, with as many columns as fit.
 fn examples(check: &CheckOutcome, look: &Look) -> String {
     let Some(examples) = &check.examples else { return String::new() };
     let rows: Vec<Vec<String>> = examples.rows.iter().map(|row| row.iter().map(|value| cell(&json!(value))).collect()).collect();

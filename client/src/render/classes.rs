@@ -1,8 +1,10 @@
-//! How the classes of a model fare, as text: a table of their measures, and what is taken for what. Both speak of one
-//! segment, the last that was measured; `-o json` has all.
+//! Per-class metrics and the confusion matrix.
 //!
-//! Keys read, all optional: `classes {segment: [{class, precision, recall, f1, support}]}`,
-//! `confusion {segment: {classes: [..], counts: [[..]]}}`.
+//! Both show one data split: test if it was evaluated, otherwise validation, otherwise train. `-o json` has every
+//! split.
+//!
+//! Reads these optional keys: `classes {segment: [{class, precision, recall, f1, support}]}` and `confusion {segment:
+//! {classes: [..], counts: [[..]]}}`.
 
 use sheaf_learn::metrics::ClassMetrics;
 use sheaf_records::job_result::{JobResult, PerSplit};
@@ -11,27 +13,27 @@ use super::tables::{self, Align};
 use super::value::format_optional;
 use super::{Look, format};
 
-/// Segments from the one that tells most.
+/// Data splits in order of preference.
 const SEGMENTS: [&str; 3] = ["test", "validation", "train"];
-/// Most classes in the table of measures.
+/// Maximum number of classes in the table of per-class metrics.
 const CLASSES: usize = 30;
-/// Mistakes that are listed where the matrix is too wide.
+/// Maximum number of misclassifications that are listed when the confusion matrix is too wide.
 const MISTAKES: usize = 10;
-/// Widths at which names of predicted classes are tried.
+/// Widths to which the column headers of the matrix are truncated, tried in order until the matrix fits.
 const HEADINGS: [usize; 4] = [14, 10, 6, 3];
 
-/// The segment to show, and what is known of it.
+/// Returns the name and value of the most preferred data split under `key`.
 fn best<T>(found: &PerSplit<T>) -> Option<(&'static str, &T)> {
     SEGMENTS.into_iter().find_map(|segment| Some((segment, found.get(segment)?)))
 }
 
-/// Precision, recall and F1 of every class; of many the worst.
+/// Renders precision, recall, F1 and support per class. If there are too many classes, shows those with the lowest F1.
 pub(super) fn measures(result: &JobResult, look: &Look) -> Option<String> {
     let (segment, classes) = best(&result.classes)?;
     let mut classes: Vec<&ClassMetrics> = classes.iter().collect();
     let all = classes.len();
     if all > CLASSES {
-        // Those without rows have no F1 and say nothing.
+        // Classes without rows have no F1 score, so they sort last.
         let f1 = |class: &ClassMetrics| class.f1.unwrap_or(f64::INFINITY);
         classes.sort_by(|a, b| f1(a).total_cmp(&f1(b)));
         classes.truncate(CLASSES);
@@ -46,7 +48,7 @@ pub(super) fn measures(result: &JobResult, look: &Look) -> Option<String> {
     if rows.is_empty() {
         return None;
     }
-    let heading = format!("{segment} rows by class");
+    let heading = format!("per-class metrics ({segment})");
     let columns = [
         ("class", Align::Left),
         ("precision", Align::Right),
@@ -56,12 +58,12 @@ pub(super) fn measures(result: &JobResult, look: &Look) -> Option<String> {
     ];
     let mut out = format!("{}\n{}", look.bold(&heading), tables::table(look, &columns, &rows));
     if all > CLASSES {
-        out += &format!("  the {CLASSES} worst of {} classes: -o json shows all\n", format::count(all as u64));
+        out += &format!("  lowest F1: {CLASSES} of {} classes; use -o json to see all\n", format::count(all as u64));
     }
     Some(out)
 }
 
-/// What is taken for what: the matrix where it fits, else the commonest mistakes.
+/// Renders the confusion matrix, or the most frequent misclassifications if the matrix is too wide.
 pub(super) fn confusion(result: &JobResult, look: &Look) -> Option<String> {
     let (segment, confusion) = best(result.confusion.as_ref()?)?;
     let names: Vec<&str> = confusion.classes.iter().map(String::as_str).collect();
@@ -71,13 +73,13 @@ pub(super) fn confusion(result: &JobResult, look: &Look) -> Option<String> {
     }
     let matrix = HEADINGS.into_iter().find_map(|heading| matrix(&names, counts, heading, look));
     let (what, body) = match matrix {
-        Some(matrix) => ("lines: true class, columns: predicted", matrix),
-        None => ("the commonest mistakes", mistakes(&names, counts, look)?),
+        Some(matrix) => ("rows: true class, columns: predicted", matrix),
+        None => ("most frequent misclassifications", mistakes(&names, counts, look)?),
     };
-    Some(format!("{}\n  {what}\n{body}", look.bold(&format!("confusion of {segment} rows"))))
+    Some(format!("{}\n  {what}\n{body}", look.bold(&format!("confusion matrix ({segment})"))))
 }
 
-/// The matrix with names of so many letters; `None` if it is too wide.
+/// Renders the matrix with its column headers truncated to `heading` characters. Returns `None` if it is too wide.
 fn matrix(names: &[&str], counts: &[Vec<f64>], heading: usize, look: &Look) -> Option<String> {
     let none = if look.plain { "." } else { "·" };
     let cell = |count: &f64| if *count == 0.0 { none.to_owned() } else { amount(*count) };
@@ -91,15 +93,15 @@ fn matrix(names: &[&str], counts: &[Vec<f64>], heading: usize, look: &Look) -> O
     let letters = |text: &str| text.chars().count();
     let width = |(j, (name, _)): (usize, &(&str, Align))| {
         let widest = rows.iter().map(|row| letters(&row[j])).max().unwrap_or(0);
-        // A blank before and one behind.
+        // Each cell is padded with one space on each side.
         widest.max(letters(name)) + 2
     };
-    // A blank between two columns.
+    // Columns are separated by one more space.
     let all = columns.iter().enumerate().map(width).sum::<usize>() + columns.len() - 1;
     (all <= look.width).then(|| tables::table(look, &columns, &rows))
 }
 
-/// The cells beside the diagonal that hold most.
+/// Renders the off-diagonal cells with the largest counts.
 fn mistakes(names: &[&str], counts: &[Vec<f64>], look: &Look) -> Option<String> {
     let mut wrong: Vec<(usize, usize, f64)> = Vec::new();
     for (i, line) in counts.iter().enumerate() {
@@ -114,12 +116,12 @@ fn mistakes(names: &[&str], counts: &[Vec<f64>], look: &Look) -> Option<String> 
     Some(tables::table(look, &[("true", Align::Left), ("predicted", Align::Left), ("rows", Align::Right)], &rows))
 }
 
-/// A number of rows, or their weight.
+/// Formats a row count, which may be fractional if the rows are weighted.
 fn amount(weight: f64) -> String {
     if weight.fract() == 0.0 && weight.abs() < 1e15 { format::count(weight as u64) } else { format::number(weight) }
 }
 
-/// The first letters of a name.
+/// Truncates `name` to `width` characters, including an ellipsis.
 fn cut(name: &str, width: usize, look: &Look) -> String {
     if name.chars().count() <= width {
         return name.to_owned();
@@ -128,7 +130,7 @@ fn cut(name: &str, width: usize, look: &Look) -> String {
     name.chars().take(width.saturating_sub(1)).chain(end.chars()).collect()
 }
 
-/// Whether the model predicts one of many classes; their names.
+/// Returns the first ten class names as a comma-separated list, or `None` if the result has no per-class metrics.
 pub(super) fn names(result: &JobResult) -> Option<String> {
     let (_, classes) = best(&result.classes)?;
     let names: Vec<&str> = classes.iter().map(|class| class.class.as_str()).collect();
@@ -183,15 +185,15 @@ mod tests {
         for look in [Look::plain(80), Look::terminal(40)] {
             let text = confusion(&wide, &look).unwrap_or_default();
             assert!(
-                text.starts_with("confusion of test rows\n  the commonest mistakes\n") && text.lines().count() == 14,
+                text.starts_with("confusion matrix (test)\n  most frequent misclassifications\n") && text.lines().count() == 14,
                 "{text}"
             );
             assert!(text.lines().skip(1).all(|line| line.chars().count() <= look.width), "{text}");
-            assert!(!text.contains("50"), "what is right is no mistake: {text}");
+            assert!(!text.contains("50"), "correct predictions must not be listed: {text}");
         }
         let text = measures(&wide, &Look::plain(80)).unwrap_or_default();
         assert!(text.contains("class 39") && !text.contains("class 9 "), "{text}");
-        assert!(text.ends_with("  the 30 worst of 40 classes: -o json shows all\n"), "{text}");
+        assert!(text.ends_with("  lowest F1: 30 of 40 classes; use -o json to see all\n"), "{text}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Models beside each other as text.
+//! Model comparison: the output of `sheaf models compare`.
 
 use serde_json::Value;
 
@@ -6,15 +6,17 @@ use super::tables::{self, Align};
 use super::value::{count, entries, list, number, text};
 use super::{Look, findings, format};
 
-/// The result of `sheaf models compare`: metrics side by side, then the rows where the models are furthest apart. Ends with a
-/// line break.
+/// Renders the metrics of the models side by side, then compares each further model with the first.
+///
+/// A comparison shows the differences in the metrics and the rows on which the predictions differ most. The output ends
+/// with a newline.
 pub fn compared(result: &Value, look: &Look) -> String {
     let models = list(result, "models");
     let mut parts = vec![metrics(models, look)];
     let first = models.first().and_then(|model| text(model, "reference")).unwrap_or_default();
     for difference in list(result, "differences") {
         let title = format!(
-            "is {} better than {first}? its metrics less theirs, with 95 % intervals",
+            "metric differences: {} minus {first}, with 95 % confidence intervals",
             text(difference, "model").unwrap_or_default()
         );
         let tests = Some(entries(difference, "tests")).filter(|tests| !tests.is_empty());
@@ -40,15 +42,16 @@ fn metrics(models: &[Value], look: &Look) -> String {
     tables::table(look, &columns, &rows)
 }
 
+/// Summarizes how two models' predictions differ, and lists the rows with the largest differences.
 fn apart(first: &str, difference: &Value, look: &Look) -> String {
     let other = text(difference, "model").unwrap_or_default();
     let rows = count(difference, "rows").unwrap_or_default();
     let mean = format::number(number(difference, "mean").unwrap_or_default());
     let largest = format::number(number(difference, "largest").unwrap_or_default());
     let mut out =
-        format!("{first} and {other} are {mean} apart on average, {largest} at most, over {} rows", format::count(rows));
+        format!("predictions of {first} and {other} differ by {mean} on average and {largest} at most, over {} rows", format::count(rows));
     if let Some(classes) = count(difference, "other_class") {
-        out += &format!("; {} get another class", format::count(classes));
+        out += &format!("; the predicted class differs for {}", format::count(classes));
     }
     let furthest = list(difference, "furthest");
     let Some(one) = furthest.first() else { return out + "\n" };

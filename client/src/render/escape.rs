@@ -34,7 +34,7 @@ pub fn escape_message(text: &str) -> Cow<'_, str> {
     escape_except(text, &['\n', '\t'])
 }
 
-/// Escapes rendered output like [`escape_message`], but keeps the few color codes that [`super::Look`] writes.
+/// Escapes rendered output like [`escape_message`], but keeps the color codes that [`super::OutputStyle`] writes.
 pub fn escape_styled(text: &str) -> String {
     let styles = [BOLD, GREEN, RED, YELLOW, RESET];
     let (mut out, mut rest) = (String::with_capacity(text.len()), text);

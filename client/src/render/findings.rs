@@ -1,6 +1,8 @@
-//! What a search and a closer look at a model have found, as tables for the terminal and the report alike.
+//! Model analysis tables: hyperparameter search, backtests, calibration and decision threshold, confidence intervals,
+//! metrics by slice, fairness and permutation feature importance.
 //!
-//! Keys read, all optional: `tune`, `folds`, `decision`, `intervals`, `baselines`, `slices`, `fairness`, `explanation`.
+//! The tables are shared by the terminal output and the HTML report. Reads these optional keys: `tune`, `folds`,
+//! `decision`, `intervals`, `baselines`, `slices`, `fairness` and `explanation`.
 
 use serde_json::{Value, json};
 use sheaf_learn::decision::calibration::Calibration;
@@ -12,43 +14,45 @@ use super::tables::{self, Align};
 use super::value::{format_optional, shown, text};
 use super::{Look, format, wrap};
 
-/// Rows of a table in a terminal.
+/// Maximum number of rows of a table that are shown in a terminal.
 const MOST_ROWS: usize = 12;
 
-/// A table with its title.
+/// A table with a title, which can be rendered as text or as HTML.
 pub struct Sheet {
-    /// What it shows.
+    /// The heading above the table.
     pub title: String,
-    /// Its columns; the first names the row.
+    /// The header and alignment of each column. The first column holds the row labels.
     pub heads: Vec<(String, Align)>,
-    /// Plain text.
+    /// The cells of each row, as unescaped plain text.
     pub rows: Vec<Vec<String>>,
 }
 
 impl Sheet {
-    /// A column of names, and columns of numbers.
+    /// Creates a table with a left-aligned label column named `first`, followed by right-aligned numeric columns.
     pub(super) fn new<'a>(title: String, first: &str, others: impl IntoIterator<Item = &'a str>, rows: Vec<Vec<String>>) -> Self {
         let others = others.into_iter().map(|name| (name.to_owned(), Align::Right));
         Self { title, heads: std::iter::once((first.to_owned(), Align::Left)).chain(others).collect(), rows }
     }
 
-    /// Columns as they are said.
+    /// Creates a table with the given column headers and alignments.
     pub(super) fn of(title: &str, heads: &[(&str, Align)], rows: Vec<Vec<String>>) -> Self {
         Self { title: title.to_owned(), heads: heads.iter().map(|(name, align)| ((*name).to_owned(), *align)).collect(), rows }
     }
 
-    /// As a listing: every row and no title, or what is said where there are `none`.
+    /// Renders every row, without the title. Returns the message `none` if there are no rows.
     pub fn whole(&self, look: &Look, none: &str) -> String {
         let heads: Vec<(&str, Align)> = self.heads.iter().map(|(name, align)| (name.as_str(), *align)).collect();
         if self.rows.is_empty() { none.to_owned() } else { tables::table(look, &heads, &self.rows) }
     }
 
-    /// For a terminal: the first rows; columns of numbers that have no room go on in a table below.
+    /// Renders the title and the first rows for a terminal. Numeric columns that do not fit continue in another table
+    /// below.
     pub fn text(&self, look: &Look) -> String {
         let rows = &self.rows[..self.rows.len().min(MOST_ROWS)];
         let width = |at: usize| {
             rows.iter().map(|row| &row[at]).chain([&self.heads[at].0]).map(|cell| cell.chars().count() + 2).max().unwrap_or(0)
         };
+        // Split the columns into groups that fit the width. Every group repeats the label column.
         let mut parts = vec![vec![0]];
         for at in 1..self.heads.len() {
             let fits = |part: &&mut Vec<usize>| {
@@ -70,13 +74,13 @@ impl Sheet {
             )
         };
         let more =
-            (self.rows.len() > rows.len()).then(|| format!(" and {} more: -o json has all\n", self.rows.len() - rows.len()));
+            (self.rows.len() > rows.len()).then(|| format!(" and {} more; use -o json to see all\n", self.rows.len() - rows.len()));
         let tables = parts.iter().map(table).collect::<Vec<_>>().join("\n");
         format!("{}\n{tables}{}", look.bold(&wrap(&self.title, look.width, 0)), more.unwrap_or_default())
     }
 }
 
-/// The metrics of folds by time, the newest date first.
+/// Returns the metrics of each time-based fold, most recent first.
 pub fn backtests(result: &JobResult) -> Option<Sheet> {
     let folds = result.folds.as_ref()?;
     let row = |(fold, from): (usize, &String)| -> Vec<String> {
@@ -89,10 +93,10 @@ pub fn backtests(result: &JobResult) -> Option<Sheet> {
         return None;
     }
     let heads = std::iter::once("rows").chain(folds.metrics.keys().map(String::as_str));
-    Some(Sheet::new("backtests: each by a model of the rows before it".to_owned(), "from", heads, rows))
+    Some(Sheet::new("backtests (each model is trained on earlier rows only)".to_owned(), "test start", heads, rows))
 }
 
-/// The trials of a search, the best first.
+/// Returns the trials of a hyperparameter search, best first.
 pub fn leaderboard(result: &JobResult) -> Option<Sheet> {
     let tune = result.tune.as_ref()?;
     let (trials, metric, folds) = (&tune.trials, tune.metric.as_str(), tune.folds);
@@ -114,37 +118,37 @@ pub fn leaderboard(result: &JobResult) -> Option<Sheet> {
         cells.extend([format::seconds(trial.seconds), tried.join(" ")]);
         cells
     };
-    let over = folds.map_or_else(|| "the validation rows".to_owned(), |folds| format!("{folds} folds"));
-    let refit = if tune.refit { ", and trains on these too" } else { "" };
-    let title = format!("{} trials ({}) over {over}: trial {} wins{refit}", trials.len(), shown(&json!(tune.search)), tune.best);
+    let over = folds.map_or_else(|| "the validation set".to_owned(), |folds| format!("{folds} folds"));
+    let refit = if tune.refit { ", refit on train and validation" } else { "" };
+    let title = format!("hyperparameter search: {} trials ({}) on {over}; best trial: {}{refit}", trials.len(), shown(&json!(tune.search)), tune.best);
     let mut sheet = Sheet::new(
         title,
         "trial",
         [Some(metric), folds.map(|_| "std"), Some("time")].into_iter().flatten(),
         trials.iter().map(row).collect(),
     );
-    sheet.heads.push(("settings".to_owned(), Align::Left));
+    sheet.heads.push(("parameters".to_owned(), Align::Left));
     Some(sheet)
 }
 
-/// Threshold and calibration, by their names.
+/// Returns the calibration method and the decision threshold as pairs of label and description.
 pub fn decision(result: &JobResult) -> Vec<(String, String)> {
     let Some(decision) = &result.decision else { return Vec::new() };
-    let on = if decision.on.as_deref() == Some("folds") { "the folds" } else { "the validation rows" };
+    let on = if decision.on.as_deref() == Some("folds") { "the cross-validation folds" } else { "the validation set" };
     let methods = decision.calibration.iter().map(|calibration| match calibration {
         Calibration::Isotonic(_) => "isotonic",
         Calibration::Platt { .. } => "platt",
     });
-    let calibration = methods.map(|method| ("calibration".to_owned(), format!("{method}, by {on}")));
+    let calibration = methods.map(|method| ("calibration".to_owned(), format!("{method}, fitted on {on}")));
     let gives = decision
         .recall
-        .map(|recall| format!("; on {on} precision {}, recall {}", format_optional(decision.precision), format::number(recall)));
+        .map(|recall| format!("; precision {}, recall {} on {on}", format_optional(decision.precision), format::number(recall)));
     let threshold =
         decision.by.as_ref().map(|by| format!("{}: {by}{}", format_optional(decision.threshold), gives.unwrap_or_default()));
     calibration.chain(threshold.map(|said| ("threshold".to_owned(), said))).collect()
 }
 
-/// Intervals, and other models beside the job's.
+/// Returns a table of bootstrap confidence intervals, followed by one comparison table per baseline model.
 pub fn certainty(result: &JobResult) -> Vec<Sheet> {
     let Some(intervals) = &result.intervals else { return Vec::new() };
     let (segment, level) = (&intervals.segment, intervals.level);
@@ -152,19 +156,19 @@ pub fn certainty(result: &JobResult) -> Vec<Sheet> {
         let [low, high] = ends.unwrap_or_default().map(format_optional);
         Some(vec![name.clone(), format_optional(*result.split_metrics(segment)?.get(name)?), low, high])
     };
-    let title = format!("{} intervals on the {segment} rows, of {} replicates", format::percent(level), intervals.replicates);
-    let own = Sheet::new(title, "metric", ["is", "from", "to"], intervals.metrics.iter().filter_map(row).collect());
+    let title = format!("{} confidence intervals ({segment}, {} bootstrap replicates)", format::percent(level), intervals.replicates);
+    let own = Sheet::new(title, "metric", ["value", "lower", "upper"], intervals.metrics.iter().filter_map(row).collect());
     let difference = |(name, test): (&String, &MetricDifference)| -> Vec<String> {
         let numbers = [test.difference, test.interval[0], test.interval[1], test.p_value].map(format_optional);
         std::iter::once(name.clone()).chain(numbers).chain([String::new()]).collect()
     };
     let other = |other: &BaselineComparison| {
-        tabulate_differences(format!("this model less {}", other.model), other.differences.iter().map(difference).collect())
+        tabulate_differences(format!("metric differences: this model minus {}", other.model), other.differences.iter().map(difference).collect())
     };
     std::iter::once(own).chain(result.baselines.values().map(other)).collect()
 }
 
-/// By how much two models differ in each metric.
+/// Returns a table of the difference between two models in each metric, with its confidence interval and p-value.
 pub(super) fn differences(title: String, tests: Vec<(&str, &Value)>) -> Sheet {
     let row = |(name, test): (&str, &Value)| {
         let numbers = [&test["difference"], &test["interval"][0], &test["interval"][1], &test["p_value"]].map(shown);
@@ -175,10 +179,10 @@ pub(super) fn differences(title: String, tests: Vec<(&str, &Value)>) -> Sheet {
 
 /// Returns a table whose rows hold a metric, its difference, the interval's bounds, the p-value and a verdict.
 fn tabulate_differences(title: String, rows: Vec<Vec<String>>) -> Sheet {
-    Sheet::new(title, "metric", ["difference", "from", "to", "p", ""], rows)
+    Sheet::new(title, "metric", ["difference", "lower", "upper", "p-value", ""], rows)
 }
 
-/// Every slicing, its largest slices first, and then fairness.
+/// Returns a table of metrics for each slicing, largest slices first, followed by the fairness metrics.
 pub fn groups(result: &JobResult) -> Vec<Sheet> {
     let mut sheets = Vec::new();
     for (segment, slicings) in result.slices.iter().flatten() {
@@ -186,7 +190,8 @@ pub fn groups(result: &JobResult) -> Vec<Sheet> {
         for (column, slices) in slicings {
             let mut slices: Vec<&SliceMetrics> = slices.iter().collect();
             slices.sort_by_key(|slice| std::cmp::Reverse(slice.rows));
-            // What fairness needs is shown where it is asked for.
+            // Metrics that were computed only for fairness are shown only for the columns that have a fairness
+            // analysis.
             let is_shown = |name: &&str| {
                 result.split_metrics(segment).is_some_and(|metrics| metrics.contains_key(*name))
                     || fair.is_some_and(|fair| fair.contains_key(column))
@@ -202,7 +207,7 @@ pub fn groups(result: &JobResult) -> Vec<Sheet> {
                     .collect()
             };
             let heads = std::iter::once("rows").chain(names.iter().copied());
-            sheets.push(Sheet::new(format!("{segment} rows by {column}"), column, heads, slices.iter().map(row).collect()));
+            sheets.push(Sheet::new(format!("metrics by slice: {column} ({segment})"), column, heads, slices.iter().map(row).collect()));
         }
         if let Some(fair) = fair
             && let Some(first) = fair.values().next()
@@ -213,8 +218,8 @@ pub fn groups(result: &JobResult) -> Vec<Sheet> {
                     .collect()
             };
             let rows = first.keys().map(row).collect();
-            let title = format!("fairness on the {segment} rows: disparate impact is best at 1, the others at 0");
-            sheets.push(Sheet::new(title, "measure", fair.keys().map(String::as_str), rows));
+            let title = format!("fairness metrics ({segment}): ideal is 1 for disparate impact, 0 for the others");
+            sheets.push(Sheet::new(title, "metric", fair.keys().map(String::as_str), rows));
         }
     }
     sheets
@@ -225,13 +230,13 @@ fn importance(result: &JobResult) -> Option<Sheet> {
     let row = |feature: &PermutationImportance| {
         vec![feature.feature.clone(), format_optional(feature.mean), format_optional(feature.std)]
     };
-    let title = format!("how much worse {}.{} is with a feature shuffled", found.segment.name(), found.metric);
+    let title = format!("permutation feature importance ({}.{})", found.segment.name(), found.metric);
     Some(Sheet::new(title, "feature", ["mean", "std"], found.importance.iter().map(row).collect()))
 }
 
-/// All but the leaderboard, for a terminal.
+/// Renders the decision threshold, confidence intervals, slices, fairness and feature importance for a terminal.
 pub(super) fn closer(result: &JobResult, look: &Look) -> Option<String> {
-    let decision = super::report::section(look, "decision", tables::facts(&decision(result), look));
+    let decision = super::report::section(look, "decision rule", tables::facts(&decision(result), look));
     let sheets = certainty(result).into_iter().chain(groups(result)).chain(importance(result));
     decision.into_iter().chain(sheets.map(|sheet| sheet.text(look))).reduce(|above, below| format!("{above}\n{below}"))
 }

@@ -1,8 +1,8 @@
-//! Numbers as people read them. Exact text, no locale.
+//! Locale-independent formatting of counts, sizes, durations, percentages and rates.
 
 pub use sheaf_learn::number_format::{bytes, count, percent};
 
-/// A duration in seconds: `340 µs`, `12 ms`, `4.2 s`, `3 min 05 s`, `2 h 10 min`.
+/// Formats a duration given in seconds: `340 µs`, `12 ms`, `4.2 s`, `3 min 05 s`, `2 h 10 min`.
 pub fn seconds(s: f64) -> String {
     match s {
         s if !s.is_finite() || s < 0.0 => "-".to_owned(),
@@ -15,8 +15,8 @@ pub fn seconds(s: f64) -> String {
     }
 }
 
-/// A measured value: four decimals where they say something, six significant digits for the large,
-/// powers of ten for the very large and the very small.
+/// Formats a metric value with four or five decimals, or fewer from 100 upward. Very large and very small values use
+/// scientific notation.
 pub fn number(x: f64) -> String {
     match x.abs() {
         a if !a.is_finite() => x.to_string(),
@@ -29,7 +29,7 @@ pub fn number(x: f64) -> String {
     }
 }
 
-/// Rows (or anything else) per second: `476,190 rows/s`, `0.8 shards/s`; nothing when no time has passed.
+/// Formats a rate per second: `476,190 rows/s`, `0.8 shards/s`. Returns an empty string if no time has passed.
 pub fn rate(n: u64, s: f64, unit: &str) -> String {
     match n as f64 / s {
         r if !r.is_finite() => String::new(),

@@ -1,4 +1,4 @@
-//! Jobs of a cluster for people: a listing, a card, log lines.
+//! Job listings, job details and log lines, as shown by `sheaf jobs`.
 
 use sheaf_proto::v1;
 use sheaf_records::job_result::{JobResult, PhaseTiming};
@@ -7,16 +7,18 @@ use super::escape::escape_message;
 use super::queries::{stage_now, stage_section};
 use super::{Align, Look, Mark, facts, format, job_result, table, timing};
 
-/// Characters of a text in a listing, at its beginning and at its end, where a failure's cause stands; `sheaf jobs show` has all.
+/// Number of characters that a listing keeps from the start and from the end of a long string.
+///
+/// The end gets more because it holds the root cause of an error. `sheaf jobs show` prints the full string.
 const LISTED: [usize; 2] = [40, 80];
 
-/// Place of the priorities in a listing that has some.
+/// Position of the priority column, which is shown only if some job has a nonzero priority.
 const PRIORITY: usize = 3;
 
-/// A listing, newest first; what did not fit into its limit is counted.
+/// Renders a list of jobs, newest first, and notes how many of the `matched` jobs were left out.
 pub fn job_table(jobs: &[v1::JobSummary], matched: u32, now_ms: u64, look: &Look) -> String {
     if jobs.is_empty() {
-        return "no jobs; `sheaf submit job.yaml` submits one".to_owned();
+        return "no jobs; submit one with `sheaf submit job.yaml`".to_owned();
     }
     let mut heads = vec![
         ("job", Align::Whole),
@@ -53,7 +55,7 @@ pub fn job_table(jobs: &[v1::JobSummary], matched: u32, now_ms: u64, look: &Look
     out
 }
 
-/// A text for a listing: what is too much is left out of its middle.
+/// Shortens a long string for a listing by replacing its middle with an ellipsis.
 pub(super) fn short(text: &str) -> String {
     let [begin, end] = LISTED;
     let letters: Vec<char> = text.chars().collect();
@@ -64,7 +66,7 @@ pub(super) fn short(text: &str) -> String {
     format!("{} … {}", part(&letters[..begin]), part(&letters[letters.len() - end..]))
 }
 
-/// Where a job stands, in a few words: its open phase, why it waits, or what went wrong.
+/// Summarizes the status of a job: its error, or its current phase and the reason it is waiting.
 fn going(job: &v1::JobSummary) -> String {
     if !job.error.is_empty() {
         return job.error.lines().next().unwrap_or_default().to_owned();
@@ -93,7 +95,7 @@ fn progress(p: &v1::JobProgress) -> Option<String> {
     }
 }
 
-/// All that is known of a job; what went wrong stands on top.
+/// Renders the details of a job. An error, if any, comes first.
 pub fn job_card(job: &v1::JobSummary, result: Option<&JobResult>, now_ms: u64, look: &Look) -> String {
     let mut out = String::new();
     if !job.error.is_empty() {
@@ -115,11 +117,11 @@ pub fn job_card(job: &v1::JobSummary, result: Option<&JobResult>, now_ms: u64, l
     out
 }
 
-/// Where the time of a job that has no result yet went; what cannot be read is not shown.
+/// Renders the time breakdown of a job that has no result yet. Timings that cannot be parsed are omitted.
 fn so_far(job: &v1::JobSummary, look: &Look) -> String {
     let work: Vec<PhaseTiming> = serde_json::from_str(&job.work).unwrap_or_default();
     let text = timing(&work, look);
-    if text.is_empty() { text } else { format!("\n{}\n{text}", look.bold("Where the time went")) }
+    if text.is_empty() { text } else { format!("\n{}\n{text}", look.bold("Time breakdown")) }
 }
 
 fn known(job: &v1::JobSummary, now_ms: u64) -> Vec<(String, String)> {
@@ -144,31 +146,31 @@ fn known(job: &v1::JobSummary, now_ms: u64) -> Vec<(String, String)> {
     }
     let going = if job.ended_ms == 0 { going(job) } else { String::new() };
     if !going.is_empty() {
-        add("now", going);
+        add("status", going);
     }
     if let Some(rate) = job.progress.as_ref().map(|p| p.rows_per_second).filter(|rate| *rate >= 1.0) {
         add("speed", format!("{} rows/s", format::count(rate as u64)));
     }
     if job.restarts > 0 {
-        add("restarts", format!("taken up again {} times by a restarted coordinator", job.restarts));
+        add("restarts", format!("resumed {} times after a coordinator restart", job.restarts));
     }
     if !job.retry_of.is_empty() {
-        add("tries again", job.retry_of.clone());
+        add("retry of", job.retry_of.clone());
     }
-    // The rows of a query are not known before it has run.
+    // The row count of a query is not known until it has run.
     if let Some(estimate) = job.estimate.as_ref().filter(|estimate| estimate.rows > 0 || job.stages.is_empty()) {
-        add("expected", estimate_text(estimate));
+        add("estimate", estimate_text(estimate));
     }
     known
 }
 
-/// A time and how long ago it was.
+/// Formats a Unix time in milliseconds together with how long ago it was.
 pub(super) fn when(ms: u64, now_ms: u64) -> String {
     let ago = format::seconds(now_ms.saturating_sub(ms) as f64 / 1e3);
     format!("{} ({ago} ago)", clock(ms))
 }
 
-/// A time in UTC.
+/// Formats a Unix time in milliseconds as an RFC 3339 timestamp in UTC.
 fn clock(ms: u64) -> String {
     let time = i64::try_from(ms).ok().and_then(chrono::DateTime::from_timestamp_millis);
     time.map_or_else(|| format!("{ms} ms"), |time| time.to_rfc3339_opts(chrono::SecondsFormat::Millis, true))
@@ -178,14 +180,14 @@ fn phases(job: &v1::JobSummary, now_ms: u64, look: &Look) -> String {
     let row = |phase: &v1::PhaseSummary| {
         let end = if phase.ended_ms > 0 { phase.ended_ms } else { now_ms };
         let seconds = end.saturating_sub(phase.started_ms) as f64 / 1e3;
-        let state = if phase.ended_ms > 0 { "" } else { "open" };
+        let state = if phase.ended_ms > 0 { "" } else { "running" };
         vec![phase.phase.clone(), format::seconds(seconds), state.to_owned()]
     };
     let rows: Vec<Vec<String>> = job.phases.iter().map(row).collect();
     table(look, &[("phase", Align::Left), ("time", Align::Right), ("", Align::Left)], &rows)
 }
 
-/// A log line: `2026-10-01T12:00:00.000Z warn train step 12 worker 3: its control stream broke`.
+/// Formats a log line: `2026-10-01T12:00:00.000Z warn  train step 12 worker 3: <message>`.
 pub fn log_line(line: &v1::LogLine) -> String {
     let mut out = format!("{} {:<5}", clock(line.time_ms), line.level);
     if !line.phase.is_empty() {
@@ -202,7 +204,7 @@ pub fn log_line(line: &v1::LogLine) -> String {
     out
 }
 
-/// An estimate in words.
+/// Describes the estimated size of a job and whether it fits in the workers' memory.
 pub fn estimate_text(e: &v1::JobEstimate) -> String {
     let amount = |n: u64, unit: &str| format!("{} {unit}{}", format::count(n), if n == 1 { "" } else { "s" });
     let work =
@@ -211,15 +213,15 @@ pub fn estimate_text(e: &v1::JobEstimate) -> String {
         (0, _, _) => String::new(),
         (bytes, 0, _) => format!("; about {} encoded", format::bytes(bytes)),
         (bytes, _, false) => {
-            format!("; about {} encoded, which fits into the workers' {}", format::bytes(bytes), format::bytes(e.memory_bytes))
+            format!("; about {} encoded, which fits in {} of worker memory", format::bytes(bytes), format::bytes(e.memory_bytes))
         }
         (bytes, _, true) => format!(
-            "; about {} encoded, of which the workers hold {} in memory; the rest goes to their disks",
+            "; about {} encoded, of which {} fits in worker memory; the rest spills to disk",
             format::bytes(bytes),
             format::bytes(e.memory_bytes)
         ),
     };
-    let waits = if e.workers == 0 { "; there are no workers yet, so it waits for some" } else { "" };
+    let waits = if e.workers == 0 { "; no workers are connected, so the job will wait" } else { "" };
     format!("{work}{memory}{waits}")
 }
 
@@ -299,10 +301,10 @@ mod tests {
     fn estimates_say_what_matters() {
         let estimate = v1::JobEstimate { rows: 2_000_000, units: 20, shards: 31, encoded_bytes: 3 << 30, ..Default::default() };
         let none = estimate_text(&estimate);
-        assert!(none.contains("2,000,000 rows") && none.ends_with("so it waits for some"), "{none}");
+        assert!(none.contains("2,000,000 rows") && none.ends_with("so the job will wait"), "{none}");
         let fits = estimate_text(&v1::JobEstimate { workers: 2, memory_bytes: 4 << 30, ..estimate });
-        assert!(fits.ends_with("about 3.0 GiB encoded, which fits into the workers' 4.0 GiB"), "{fits}");
+        assert!(fits.ends_with("about 3.0 GiB encoded, which fits in 4.0 GiB of worker memory"), "{fits}");
         let spills = estimate_text(&v1::JobEstimate { workers: 2, memory_bytes: 1 << 30, spills: true, ..estimate });
-        assert!(spills.ends_with("hold 1.0 GiB in memory; the rest goes to their disks"), "{spills}");
+        assert!(spills.ends_with("1.0 GiB fits in worker memory; the rest spills to disk"), "{spills}");
     }
 }

@@ -1,5 +1,6 @@
-//! What people see: progress on stderr, results on stdout. Everything but [`progress`] is a pure
-//! function from values to text.
+//! Terminal output: progress on stderr and results on stdout.
+//!
+//! Every renderer except [`progress`] is a pure function from values to a string.
 
 pub mod at_work;
 mod checks;
@@ -39,19 +40,19 @@ const GREEN: &str = "\u{1b}[32m";
 const YELLOW: &str = "\u{1b}[33m";
 const RESET: &str = "\u{1b}[0m";
 
-/// Where text goes to: how wide, and with what means.
+/// The width and capabilities of the terminal, file or pipe that output is rendered for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Look {
-    /// Columns of the terminal, at least 40.
+    /// Available width in characters, at least 40.
     pub width: usize,
-    /// No terminal: ASCII instead of bars and marks.
+    /// Whether to use ASCII instead of Unicode bars and symbols. Set when the output is not a terminal.
     pub plain: bool,
-    /// ANSI colours.
+    /// Whether to use ANSI colors.
     pub color: bool,
 }
 
 impl Look {
-    /// Standard output as it is: terminal or file, its width, `NO_COLOR`.
+    /// Detects the style of stdout from its width, whether it is a terminal, and `NO_COLOR`.
     pub fn stdout() -> Self {
         let terminal = std::io::stdout().is_terminal();
         let width = comfy_table::Table::new().width().map_or(100, usize::from);
@@ -59,27 +60,28 @@ impl Look {
         Self { width: width.clamp(40, 160), plain: !terminal, color }
     }
 
-    /// Text for a file or a pipe of a width.
+    /// Returns the ASCII style for a file or pipe of the given width.
     pub fn plain(width: usize) -> Self {
         Self { width: width.max(40), plain: true, color: false }
     }
 
-    /// Text for a terminal of a width, without colours.
+    /// Returns the style for a terminal of the given width, without colors.
     pub fn terminal(width: usize) -> Self {
         Self { width: width.max(40), plain: false, color: false }
     }
 
+    /// Escapes `text` and, if colors are enabled, wraps it in the ANSI escape sequence `code`.
     fn paint(&self, text: &str, code: &str) -> String {
         let text = escape_message(text);
         if self.color { format!("{code}{text}{RESET}") } else { text.into_owned() }
     }
 
-    /// A heading.
+    /// Formats `text` as a heading.
     fn bold(&self, text: &str) -> String {
         self.paint(text, BOLD)
     }
 
-    /// The mark of something that holds, warns or is broken.
+    /// Returns the symbol for a pass, a warning or a failure.
     fn mark(&self, mark: Mark) -> String {
         let (plain, sign, code) = match mark {
             Mark::Good => ("ok  ", "✓", GREEN),
@@ -90,7 +92,7 @@ impl Look {
     }
 }
 
-/// How something went.
+/// The status symbol at the start of a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mark {
     Good,
@@ -98,8 +100,9 @@ enum Mark {
     Bad,
 }
 
-/// Breaks text at spaces so that no line is wider than `width`; lines after the first are indented by
-/// `indent`. A word that is wider by itself is left whole.
+/// Wraps `text` at spaces so that no line is wider than `width`.
+///
+/// Lines after the first are indented by `indent`. A word that is wider than `width` is not split.
 fn wrap(text: &str, width: usize, indent: usize) -> String {
     let mut lines: Vec<String> = Vec::new();
     for paragraph in text.lines() {

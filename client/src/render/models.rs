@@ -1,4 +1,4 @@
-//! Models of the registry as text: the list and the card of one.
+//! Model registry output for `sheaf models list` and `sheaf models show`.
 
 use serde_json::Value;
 use sheaf_records::job_result::JobResult;
@@ -7,16 +7,15 @@ use super::tables::{self, Align};
 use super::value::{count, entries, list, number, shown, text};
 use super::{Look, classes, format, plot, profile, report};
 
-/// Coefficients, or importances, shown on a card.
+/// Maximum number of features in a table of coefficients, importances or cluster centers.
 const COEFFICIENTS: usize = 25;
 
-/// The list of `sheaf models list`: `name`, `version`, `aliases`, `algorithm`, `created`, `sha256` of each
-/// manifest. Ends with a line break.
+/// Renders the output of `sheaf models list`, with one row per manifest. The output ends with a newline.
 pub fn models_table(models: &[Value], look: &Look) -> String {
     if models.is_empty() {
-        return "no models: `sheaf run` of a job file with a `publish` section makes one\n".to_owned();
+        return "no models; to publish one, use `sheaf run` on a job file with a `publish` section\n".to_owned();
     }
-    // A narrow terminal shows less, rather than words cut into pieces.
+    // Omit columns in a narrow terminal instead of breaking words across lines.
     let (wide, narrow) = (look.width >= 110, look.width < 80);
     let mut columns = vec![("model", Align::Left), ("version", Align::Right), ("aliases", Align::Left)];
     columns.extend((!narrow).then_some(("algorithm", Align::Left)));
@@ -38,7 +37,9 @@ pub fn models_table(models: &[Value], look: &Look) -> String {
     tables::table(look, &columns, &models.iter().map(row).collect::<Vec<_>>())
 }
 
-/// The first metric that its job names, else the first usual one, over the rows that say most of new ones.
+/// Formats the first metric that the job lists, or else the task's first default metric.
+///
+/// Prefers the test split, then validation, then train.
 fn main_metric(model: &Value) -> Option<String> {
     let segment = ["test", "validation", "train"].into_iter().find(|segment| model["metrics"].get(segment).is_some())?;
     let train = serde_json::from_value(model["job"]["train"].clone()).ok();
@@ -47,10 +48,15 @@ fn main_metric(model: &Value) -> Option<String> {
     names.find_map(|name| Some(format!("{segment} {name} {}", format::number(number(&model["metrics"][segment], name)?))))
 }
 
-/// The card of `sheaf models show`: `name`, `version`, `aliases`, `algorithm`, `parameters`, `created`,
-/// `sha256`, `metrics` and `rows` by segment, `classes` and `confusion` (see [`super::classes`]), `intercept`, `coefficients {feature: value}`,
-/// `standard_errors`, `importances {feature: {gain, cover, splits}}`, `profile` (see [`super::profile`]), and how it came to be (`job_id`, `job`, `data_fingerprint`, `numeric_version`,
-/// `code_version`, `artifact`) of a manifest. Ends with a line break.
+/// Renders a model's manifest for `sheaf models show`. The output ends with a newline.
+///
+/// Reads these keys:
+///
+/// * identity: `name`, `version`, `aliases`, `algorithm`, `parameters`, `created`, `sha256`
+/// * evaluation: `metrics` and `rows` by data split, `classes` and `confusion` (see [`super::classes`])
+/// * fitted values: `intercept`, `coefficients`, `standard_errors`, `centres`, `importances`
+/// * training data: `profile` (see [`super::profile`])
+/// * lineage: `job_id`, `job`, `data_fingerprint`, `numeric_version`, `code_version`, `artifact`
 pub fn model_card(manifest: &Value, result: &JobResult, look: &Look) -> String {
     let name = manifest.get("name").map_or_else(|| "model".to_owned(), shown);
     let version = manifest.get("version").map(|v| format!("@{}", shown(v))).unwrap_or_default();
@@ -92,13 +98,13 @@ fn facts(manifest: &Value, result: &JobResult, look: &Look) -> String {
     tables::facts(&facts, look)
 }
 
-/// The values of these keys, where they are.
+/// Returns a label and a formatted value for each of `keys` that is present and not null.
 fn named(value: &Value, keys: &[&str]) -> Vec<(String, String)> {
     let there = |key: &&str| value.get(*key).filter(|v| !v.is_null()).map(|v| ((*key).replace('_', " "), exact(v)));
     keys.iter().filter_map(there).collect()
 }
 
-/// A value as it was given, not rounded; entries of an object one after the other, as a job file has them.
+/// Formats a value without rounding. An object is written as in a job file, without the outer braces.
 fn exact(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -111,7 +117,7 @@ fn entries_of(map: &serde_json::Map<String, Value>) -> String {
     map.iter().map(|(key, value)| format!("{}: {}", word(key), flow(value))).collect::<Vec<_>>().join(", ")
 }
 
-/// A value as one writes it in a job file, on one line.
+/// Formats a value on one line in YAML flow style.
 fn flow(value: &Value) -> String {
     match value {
         Value::String(text) => word(text),
@@ -121,7 +127,7 @@ fn flow(value: &Value) -> String {
     }
 }
 
-/// A text as YAML reads it back: quoted where it would be something else.
+/// Formats a string as a YAML scalar, quoting it if YAML might parse it as something else.
 fn word(text: &str) -> String {
     let plain = text.starts_with(|c: char| c.is_alphabetic() || c == '_')
         && text.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c))
@@ -129,7 +135,9 @@ fn word(text: &str) -> String {
     if plain { text.to_owned() } else { Value::from(text).to_string() }
 }
 
-/// The features that tell clusters apart, with their value at each centre: those first whose centres lie farthest apart for their size.
+/// Renders the cluster centers with one row per feature.
+///
+/// Features whose values differ most between the centers, relative to their magnitude, come first.
 fn centres(manifest: &Value, look: &Look) -> Option<String> {
     let clusters = manifest.get("centres")?.as_array().filter(|clusters| !clusters.is_empty())?;
     let value = |cluster: &Value, name: &str| number(cluster, name).unwrap_or(f64::NAN);
@@ -143,7 +151,7 @@ fn centres(manifest: &Value, look: &Look) -> Option<String> {
     let shown = clusters.len().min((look.width.saturating_sub(20) / 11).max(1));
     let heads: Vec<String> = (0..shown).map(|cluster| format!("cluster {cluster}")).collect();
     let columns: Vec<(&str, Align)> =
-        std::iter::once(("centre of", Align::Left)).chain(heads.iter().map(|head| (head.as_str(), Align::Right))).collect();
+        std::iter::once(("feature", Align::Left)).chain(heads.iter().map(|head| (head.as_str(), Align::Right))).collect();
     let row = |name: &String| -> Vec<String> {
         let values = clusters[..shown].iter().map(|cluster| format::number(value(cluster, name)));
         std::iter::once(name.clone()).chain(values).collect()
@@ -151,12 +159,12 @@ fn centres(manifest: &Value, look: &Look) -> Option<String> {
     let rows: Vec<Vec<String>> = names.iter().take(COEFFICIENTS).map(|(name, _)| row(name)).collect();
     let mut text = tables::table(look, &columns, &rows);
     if shown < clusters.len() || names.len() > COEFFICIENTS {
-        text += &format!("  {} clusters of {} features: -o json shows all\n", clusters.len(), names.len());
+        text += &format!("  {} clusters, {} features; use -o json to see all\n", clusters.len(), names.len());
     }
     Some(text)
 }
 
-/// The intercept and the largest coefficients by absolute value; ties by name.
+/// Renders the intercept and the largest coefficients by absolute value. Ties are ordered by name.
 fn coefficients(manifest: &Value, look: &Look) -> Option<String> {
     let mut found: Vec<(&str, f64)> =
         entries(manifest, "coefficients").into_iter().filter_map(|(name, v)| Some((name, v.as_f64()?))).collect();
@@ -186,12 +194,13 @@ fn coefficients(manifest: &Value, look: &Look) -> Option<String> {
     let mut text = tables::table(look, &columns, &rows);
     if found.len() > COEFFICIENTS {
         let more = format::count((found.len() - COEFFICIENTS) as u64);
-        text += &format!("  and {more} smaller ones: -o json shows all\n");
+        text += &format!("  and {more} smaller; use -o json to see all\n");
     }
     Some(text)
 }
 
-/// The features that gain most, each with its share of what all gain; ties by name.
+/// Renders the features with the highest gain importance, each as a percentage of the total gain. Ties are ordered by
+/// name.
 fn importances(manifest: &Value, look: &Look) -> Option<String> {
     let gain = |(name, value)| Some((name, value, number(value, "gain")?));
     let mut found: Vec<(&str, &Value, f64)> = entries(manifest, "importances").into_iter().filter_map(gain).collect();
@@ -212,22 +221,22 @@ fn importances(manifest: &Value, look: &Look) -> Option<String> {
     let mut text = tables::table(look, &columns, &rows);
     if found.len() > COEFFICIENTS {
         let more = format::count((found.len() - COEFFICIENTS) as u64);
-        text += &format!("  and {more} smaller ones: -o json shows all\n");
+        text += &format!("  and {more} smaller; use -o json to see all\n");
     }
     Some(text)
 }
 
-/// The model that training went on from.
+/// Returns the lineage entry for the model that training was warm-started from.
 fn continued(earlier: &Value) -> Option<(String, String)> {
     let name = match (text(earlier, "name"), count(earlier, "version")) {
         (Some(name), Some(version)) => format!("{name}@{version}"),
         _ => text(earlier, "reference")?.to_owned(),
     };
     let hash: String = text(earlier, "sha256")?.chars().take(12).collect();
-    Some(("goes on from".to_owned(), format!("{name} ({hash})")))
+    Some(("warm start from".to_owned(), format!("{name} ({hash})")))
 }
 
-/// How the model came to be.
+/// Renders the `lineage` section.
 fn lineage(manifest: &Value, result: &JobResult, look: &Look) -> Option<String> {
     let mut facts = origin(manifest, result);
     for (_, value) in facts.iter_mut().filter(|(name, _)| name == "artifact" || name == "data fingerprint") {
@@ -236,7 +245,7 @@ fn lineage(manifest: &Value, result: &JobResult, look: &Look) -> Option<String> 
     (!facts.is_empty()).then(|| format!("{}\n{}", look.bold("lineage"), tables::facts(&facts, look)))
 }
 
-/// How a model came to be: job, data, parents.
+/// Returns a model's lineage as pairs of label and value: its job, its data and its parent models.
 pub fn origin(manifest: &Value, result: &JobResult) -> Vec<(String, String)> {
     let mut facts = named(manifest, &["job_id", "data_fingerprint", "code_version", "numeric_version", "artifact"]);
     facts.extend(manifest.get("warm_start").and_then(continued));

@@ -1,4 +1,4 @@
-//! Small pictures in text: bars and a curve.
+//! Text charts: horizontal bars and sparklines.
 
 use super::Look;
 
@@ -6,7 +6,7 @@ const EIGHTHS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"]
 const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 const PLAIN_LEVELS: [char; 8] = ['_', '.', '-', '~', '=', '+', '*', '#'];
 
-/// A bar of `share` (0 to 1) of `width` columns; a share above 0 is never invisible.
+/// Returns a bar that fills the fraction `share` (0 to 1) of `width` columns. Any positive fraction is visible.
 pub fn bar(share: f64, width: usize, look: &Look) -> String {
     let share = if share.is_finite() { share.clamp(0.0, 1.0) } else { 0.0 };
     if look.plain {
@@ -18,8 +18,9 @@ pub fn bar(share: f64, width: usize, look: &Look) -> String {
     format!("{}{}", "█".repeat(eighths / 8), EIGHTHS[eighths % 8])
 }
 
-/// A curve of one line, at most `width` columns: values between their smallest and largest, evenly
-/// chosen from the first to the last. Values that are not finite are blanks.
+/// Returns a sparkline of at most `width` columns, scaled between the minimum and maximum of `values`.
+///
+/// Longer inputs are sampled evenly from the first value to the last. Non-finite values are drawn as spaces.
 pub fn curve(values: &[f64], width: usize, look: &Look) -> String {
     let columns = values.len().min(width);
     let finite = || values.iter().copied().filter(|v| v.is_finite());

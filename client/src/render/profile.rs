@@ -1,4 +1,4 @@
-//! What a model was trained on, in a line for each column: where most of its values lie.
+//! Training data profile: one line per column with its missing values, distinct count and typical values.
 
 use serde_json::Value;
 
@@ -6,24 +6,25 @@ use super::tables::{self, Align};
 use super::value::{count, list, text};
 use super::{Look, format};
 
-/// Columns that are shown.
+/// Maximum number of input columns, and of prediction columns, that are shown.
 const COLUMNS: usize = 25;
-/// Different values up to which the most frequent ones say more than quantiles, and how many are shown.
+/// A numeric column with at most this many distinct values shows its most frequent values instead of quantiles.
 const FEW: u64 = 6;
+/// Maximum number of most frequent values that are shown.
 const SHOWN: usize = 3;
 
-/// The `profile` of a manifest ([`sheaf_records::profile::TrainingProfile`]): prepared columns, then predictions.
+/// Renders the training data profile in a manifest's `profile` key: the prepared columns, then the predictions.
 pub fn profile(manifest: &Value, look: &Look) -> Option<String> {
     let profile = manifest.get("profile")?;
     let (columns, predictions) = (list(profile, "columns"), list(profile, "predictions"));
     let of = |column: &Value| row(profile, column, look);
     let rows: Vec<Vec<String>> = columns.iter().take(COLUMNS).chain(predictions.iter().take(COLUMNS)).map(of).collect();
     let header =
-        [("training rows", Align::Left), ("missing", Align::Right), ("different", Align::Right), ("most values", Align::Left)];
+        [("training data", Align::Left), ("missing", Align::Right), ("distinct", Align::Right), ("p5 .. p50 .. p95, or top values", Align::Left)];
     let mut shown = (!rows.is_empty()).then(|| tables::table(look, &header, &rows))?;
     let more = columns.len().saturating_sub(COLUMNS) + predictions.len().saturating_sub(COLUMNS);
     if more > 0 {
-        shown += &format!("  and {} more: -o json shows all\n", format::count(more as u64));
+        shown += &format!("  and {} more; use -o json to see all\n", format::count(more as u64));
     }
     Some(shown)
 }
@@ -41,7 +42,7 @@ fn row(profile: &Value, column: &Value, look: &Look) -> Vec<String> {
     ]
 }
 
-/// From the 5 % quantile over the median to that of 95 %.
+/// Formats the 5th percentile, the median and the 95th percentile.
 fn range(profile: &Value, column: &Value, numbers: &Value, look: &Look) -> Option<String> {
     let probabilities = list(profile, "probabilities");
     let quantile = |probability: f64| {
@@ -52,7 +53,7 @@ fn range(profile: &Value, column: &Value, numbers: &Value, look: &Look) -> Optio
     Some([quantile(0.05)?, quantile(0.5)?, quantile(0.95)?].join(&format!(" {dots} ")))
 }
 
-/// The most frequent values, each with its share.
+/// Formats the most frequent values, each with its percentage of the sampled rows.
 fn frequent(column: &Value) -> String {
     let sampled = count(column, "sampled").unwrap_or(0).max(1) as f64;
     let one = |value: &Value| {
@@ -66,7 +67,7 @@ fn frequent(column: &Value) -> String {
     list(column, "top").iter().take(SHOWN).map(one).collect::<Vec<_>>().join(", ")
 }
 
-/// A number of a column as its type has it.
+/// Formats a numeric statistic according to the column's type: as a boolean, a date or a number.
 fn shown(value: f64, column: &Value) -> String {
     let date = |seconds: f64| chrono::DateTime::from_timestamp(seconds as i64, 0).map(|at| at.format("%Y-%m-%d").to_string());
     let known = match text(column, "type") {
@@ -103,12 +104,12 @@ mod tests {
             "predictions": [],
         }});
         let expected = concat!(
-            " training rows   missing   different   most values\n",
-            "------------------------------------------------------------------------------\n",
-            " amount            1.2 %        ~812   0.2500 .. 2 .. 1234.57\n",
-            " day                 0 %          30   2026-01-01 .. 2026-01-15 .. 2026-01-30\n",
-            " category            0 %           9   grocery 31 %, fuel 12 %, travel 9.9 %\n",
-            " night               0 %           2   false 90 %, true 10 %\n",
+            " training data   missing   distinct   p5 .. p50 .. p95, or top values\n",
+            "-----------------------------------------------------------------------------\n",
+            " amount            1.2 %       ~812   0.2500 .. 2 .. 1234.57\n",
+            " day                 0 %         30   2026-01-01 .. 2026-01-15 .. 2026-01-30\n",
+            " category            0 %          9   grocery 31 %, fuel 12 %, travel 9.9 %\n",
+            " night               0 %          2   false 90 %, true 10 %\n",
         );
         let found = profile(&manifest, &Look::plain(80)).unwrap_or_default();
         assert_eq!(found, expected, "\n{found}");

@@ -1,5 +1,7 @@
-//! Progress on stderr: a bar per phase on a terminal, as wide as that is, plain lines in a log, objects for programs.
-//! Nothing here is ever written to stdout.
+//! Progress reporting on stderr: progress bars in a terminal (drawn with `indicatif`), plain lines in a log, or JSON
+//! Lines for other programs.
+//!
+//! Progress is never written to stdout.
 
 #[cfg(test)]
 pub mod caught;
@@ -14,22 +16,22 @@ use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressState, P
 use super::escape::{escape_message, escape_value};
 use super::{Look, format, plot};
 
-/// Least time between two lines of a phase in a log.
+/// Minimum interval between two log lines of a phase.
 const LINE_EVERY: Duration = Duration::from_secs(5);
 
-/// Least time between two lines of a phase that tell of a step: the first, the second, the fourth and so on.
+/// The shorter minimum interval that applies at training steps 1, 2, 4, 8 and so on.
 const STEP_LINE_EVERY: Duration = Duration::from_secs(1);
 
-/// Least time between two objects of a phase.
+/// Minimum interval between two JSON events of a phase.
 const OBJECT_EVERY: Duration = Duration::from_millis(100);
 
-/// Environment variable that asks for another form: `json`.
+/// The environment variable that selects JSON Lines output when it is set to `json`.
 const FORM_VARIABLE: &str = "SHEAF_PROGRESS";
 
-/// Least and greatest width of a bar.
+/// Minimum and maximum width of a progress bar.
 const BAR: (usize, usize) = (8, 28);
 
-/// Where progress is shown.
+/// Reports the progress of a command. Clones write to the same destination.
 #[derive(Clone)]
 pub struct Progress(Output);
 
@@ -42,7 +44,8 @@ enum Output {
 }
 
 impl Progress {
-    /// Objects where the environment asks for them, bars if stderr is a terminal, else lines on stderr.
+    /// Creates a reporter for stderr: JSON Lines if `SHEAF_PROGRESS=json`, bars in a terminal, and plain lines
+    /// otherwise.
     pub fn stderr() -> Self {
         if std::env::var(FORM_VARIABLE).is_ok_and(|form| form == "json") {
             Self::objects(Box::new(std::io::stderr()))
@@ -53,22 +56,22 @@ impl Progress {
         }
     }
 
-    /// Plain lines to a writer. A line that cannot be written is lost: progress is no result.
+    /// Creates a reporter that writes plain lines. Write errors are ignored.
     pub fn lines(writer: Box<dyn Write + Send>) -> Self {
         Self(Output::Lines(Arc::new(Mutex::new(writer))))
     }
 
-    /// An object a line to a writer, for programs that show progress in their own way.
+    /// Creates a reporter that writes one JSON object per line, for programs that display progress themselves.
     pub fn objects(writer: Box<dyn Write + Send>) -> Self {
         Self(Output::Objects(Arc::new(Mutex::new(writer))))
     }
 
-    /// Nothing at all (`--quiet`).
+    /// Creates a reporter that writes nothing (`--quiet`).
     pub fn quiet() -> Self {
         Self(Output::Quiet)
     }
 
-    /// Starts a phase: `total` of `unit` (`rows`, `steps` …) are to be done, if that is known.
+    /// Starts a phase. `total` is the amount of work, if known, counted in `unit` (such as `rows` or `steps`).
     pub fn phase(&self, name: &str, total: Option<u64>, unit: &'static str) -> Phase {
         let state = Arc::new(Mutex::new(State { total, ..State::default() }));
         let inner = Inner { name: escape_value(name).into_owned(), unit, started: Instant::now(), output: self.0.clone() };
@@ -84,10 +87,10 @@ impl Progress {
         Phase { inner, bar, state }
     }
 
-    /// A line of text among the bars, such as a warning.
+    /// Prints a message, such as a warning, without disturbing the progress bars.
     pub fn note(&self, text: &str) {
         match &self.0 {
-            // A terminal that went away is no reason to stop the job.
+            // A closed terminal must not stop the job.
             Output::Bars(bars) => drop(bars.println(escape_message(text))),
             Output::Lines(writer) => write_line(writer, &escape_message(text)),
             Output::Objects(writer) => write_line(writer, &told::note(text)),
@@ -96,13 +99,16 @@ impl Progress {
     }
 }
 
-/// One phase. May be told from any thread. Dropped without [`Phase::finish`], it is shown as broken off.
+/// Tracks the progress of one phase, and can be updated from any thread.
+///
+/// If it is dropped without [`PhaseTracker::finish`], the phase is reported as interrupted.
 pub struct Phase {
     inner: Inner,
     bar: Option<ProgressBar>,
     state: Arc<Mutex<State>>,
 }
 
+/// The properties of a phase that do not change while it runs.
 #[derive(Clone)]
 struct Inner {
     name: String,
@@ -115,9 +121,10 @@ struct Inner {
 struct State {
     done: u64,
     total: Option<u64>,
-    /// Rows of one round over the data.
+    /// Number of rows in one pass over the data.
     rows: u64,
     workers: u32,
+    /// The latest training step and its loss.
     step: Option<(u64, f64)>,
     /// Completed trees or epochs, with that unit. Each takes several steps.
     rounds: Option<(u64, &'static str)>,
@@ -126,39 +133,40 @@ struct State {
 }
 
 impl State {
-    /// Rows gone through: each step is a round over the data.
+    /// Returns the total number of rows processed, counting each step as one pass over the data.
     fn rows_in_all(&self) -> u64 {
         self.rows.saturating_mul(self.step.map_or(1, |(step, _)| step.max(1)))
     }
 }
 
 impl Phase {
-    /// So many more are done.
+    /// Adds `by` to the amount of completed work.
     pub fn advance(&self, by: u64) {
         self.change(|state| state.done += by);
     }
 
-    /// So many are done in all.
+    /// Sets the amount of completed work.
     pub fn set(&self, done: u64) {
         self.change(|state| state.done = done);
     }
 
-    /// The total has become known, or has changed.
+    /// Sets or changes the total amount of work.
     pub fn set_total(&self, total: u64) {
         self.change(|state| state.total = Some(total));
     }
 
-    /// Rows of one round over the data, and who takes part.
+    /// Sets the number of rows in one pass over the data and the number of participating workers.
     pub fn set_rows(&self, rows: u64, workers: u32) {
         self.change(|state| (state.rows, state.workers) = (rows, workers));
     }
 
-    /// A training step ended with this loss. `rounds` counts the completed `trees` or `epochs` of learners that have them.
+    /// Records a completed training step and its loss. `rounds` counts the completed `trees` or `epochs` of learners
+    /// that have them.
     pub fn step(&self, step: u64, loss: f64, rounds: Option<(u64, &'static str)>) {
         self.change(|state| (state.step, state.rounds) = (Some((step, loss)), rounds));
     }
 
-    /// The phase is over.
+    /// Reports that the phase has finished.
     pub fn finish(self) {
         let mut state = self.lock();
         state.finished = true;
@@ -170,7 +178,7 @@ impl Phase {
         self.end(&line);
     }
 
-    /// Nobody looks on any more, and nothing is said of how it goes on.
+    /// Stops tracking the phase without reporting it as finished or interrupted.
     pub fn leave(self) {
         self.lock().finished = true;
         if let (Output::Bars(bars), Some(bar)) = (&self.inner.output, &self.bar) {
@@ -183,6 +191,7 @@ impl Phase {
         lock(&self.state)
     }
 
+    /// Applies `change` to the state, and writes a log line or JSON event if enough time has passed since the last one.
     fn change(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.lock();
         let before = state.step;
@@ -203,6 +212,7 @@ impl Phase {
         }
     }
 
+    /// Removes the progress bar, if any, and writes the final line of the phase.
     fn end(&self, line: &str) {
         match &self.inner.output {
             Output::Bars(bars) => {
@@ -210,7 +220,7 @@ impl Phase {
                     bar.finish_and_clear();
                     bars.remove(bar);
                 }
-                // A terminal that went away is no reason to stop the job.
+                // A closed terminal must not stop the job.
                 drop(bars.println(line));
             }
             Output::Lines(writer) | Output::Objects(writer) => write_line(writer, line),
@@ -226,20 +236,20 @@ impl Drop for Phase {
             let seconds = self.inner.started.elapsed().as_secs_f64();
             self.end(&match &self.inner.output {
                 Output::Objects(_) => told::broken_off(&self.inner, &state),
-                _ => format!("{}: broken off after {}", self.inner.name, format::seconds(seconds)),
+                _ => format!("{}: interrupted after {}", self.inner.name, format::seconds(seconds)),
             });
         }
     }
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    // Counters stay sensible whatever a panicking thread was doing.
+    // The counters remain usable even if another thread panicked while holding the lock.
     state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
 fn write_line(writer: &Mutex<Box<dyn Write + Send>>, line: &str) {
     let mut writer = writer.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    // A log that cannot be written (a closed pipe, a full disk) is no reason to stop the job.
+    // A write error, such as a closed pipe or a full disk, must not stop the job.
     drop(writeln!(writer, "{line}").and_then(|()| writer.flush()));
 }
 
@@ -249,7 +259,8 @@ fn step_text(state: &State) -> String {
     format!("{done}, loss {}", format::number(loss))
 }
 
-/// `prepare: 250,000 of 1,000,000 rows (25 %), 310,000 rows/s`, `train: step 12, loss 0.0123, 20 steps/s`.
+/// Formats the log line of a running phase, such as `prepare: 250,000 of 1,000,000 rows (25 %), 310,000 rows/s` or
+/// `train: step 12, loss 0.0123, 20 steps/s`.
 fn running_line(phase: &Inner, state: &State, seconds: f64) -> String {
     let amount = match state.total {
         _ if state.step.is_some() => step_text(state),
@@ -264,7 +275,7 @@ fn running_line(phase: &Inner, state: &State, seconds: f64) -> String {
     if state.workers > 0 { format!("{line}, {}", amount_of_workers(state.workers)) } else { line }
 }
 
-/// `prepare: done in 3.2 s, 1,000,000 rows, 310,000 rows/s`.
+/// Formats the log line of a finished phase, such as `prepare: done in 3.2 s, 1,000,000 rows, 310,000 rows/s`.
 fn finished_line(phase: &Inner, state: &State, seconds: f64) -> String {
     let line = format!("{}: done in {}", phase.name, format::seconds(seconds));
     match state.done {
@@ -274,8 +285,10 @@ fn finished_line(phase: &Inner, state: &State, seconds: f64) -> String {
     }
 }
 
-/// Adds how fast it goes: steps if there are any, each of which goes over all shards, else what is done; then
-/// rows, where they are known.
+/// Appends the throughput to `line`.
+///
+/// Training phases show trees, epochs or steps per second. Rows per second follow if the row count is known. A phase
+/// that has neither shows its own unit per second.
 fn with_rate(line: String, phase: &Inner, state: &State, seconds: f64) -> String {
     let rate = match state.rounds.or(state.step.map(|(step, _)| (step, "steps"))) {
         Some((count, unit)) => format::rate(count, seconds, unit),
@@ -286,7 +299,7 @@ fn with_rate(line: String, phase: &Inner, state: &State, seconds: f64) -> String
     [line, rate, rows].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ")
 }
 
-/// `1 shard`, `2 shards`.
+/// Formats a count with its unit in the singular or plural: `1 shard`, `2 shards`.
 fn amount(n: u64, unit: &str) -> String {
     format!("{} {}", format::count(n), if n == 1 { unit.trim_end_matches('s') } else { unit })
 }
@@ -295,7 +308,8 @@ fn amount_of_workers(workers: u32) -> String {
     amount(u64::from(workers), "workers")
 }
 
-/// A line with a bar for a terminal of a width: what matters most is kept, the bar gets what is left.
+/// Formats a progress bar line that fits in `width`. Fields are added in order of priority, and the bar takes the
+/// remaining space.
 fn bar_line(phase: &Inner, state: &State, seconds: f64, width: usize) -> String {
     let name: String = phase.name.chars().take(width / 3).collect();
     let known = state.total.filter(|total| *total > 0);
@@ -311,7 +325,7 @@ fn bar_line(phase: &Inner, state: &State, seconds: f64, width: usize) -> String 
         _ => format::rate(state.rows_in_all(), seconds, "rows"),
     };
     let workers = if state.workers > 0 { amount_of_workers(state.workers) } else { String::new() };
-    // In the order of their places; which are left out first stands behind.
+    // The fields in display order, each with a rank. The highest rank is dropped first.
     let parts = [(done, 1), (rate, 2), (step_text(state), 0), (workers, 3)];
     let mut room = width.saturating_sub(name.chars().count().max(12) + 1 + if share.is_some() { BAR.0 } else { 0 });
     let mut kept = [false; 4];
@@ -330,15 +344,15 @@ fn bar_line(phase: &Inner, state: &State, seconds: f64, width: usize) -> String 
     format!("{name:<12}{bar}{}", texts.collect::<String>()).trim_end().to_owned()
 }
 
-/// A bar that draws its line anew at every tick.
+/// Creates a progress bar that redraws its line from `state` on every tick.
 fn new_bar(phase: &Inner, state: &Arc<Mutex<State>>) -> ProgressBar {
-    // Hidden until it stands among the others, or it draws a line of its own that stays.
+    // Keep the bar hidden until it joins the `MultiProgress`. Otherwise it would leave a stray line behind.
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
     let (phase, state) = (phase.clone(), Arc::clone(state));
     let line = move |_: &ProgressState, out: &mut dyn std::fmt::Write| {
         let width = comfy_table::Table::new().width().map_or(80, usize::from);
         let line = bar_line(&phase, &lock(&state), phase.started.elapsed().as_secs_f64(), width.saturating_sub(1));
-        // Drawing again is the only remedy, and it happens anyway.
+        // Ignore errors, because the line is redrawn on the next tick.
         let _ = out.write_str(&line);
     };
     let style = ProgressStyle::with_template("{line}").unwrap_or_else(|_| ProgressStyle::default_bar());
@@ -403,7 +417,7 @@ mod tests {
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 3);
         assert!(lines[0].starts_with("prepare: done in ") && lines[0].contains(", 10 rows"), "{}", lines[0]);
-        assert!(lines[1].starts_with("train: broken off after "), "{}", lines[1]);
+        assert!(lines[1].starts_with("train: interrupted after "), "{}", lines[1]);
         assert_eq!(lines[2], "a note");
     }
 }

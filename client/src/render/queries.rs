@@ -1,4 +1,4 @@
-//! Questions in SQL and the stages of queries, for people and for programs.
+//! Ad-hoc SQL queries and their stages, rendered as text or as JSON.
 
 use serde_json::{Value, json};
 use sheaf_proto::v1;
@@ -7,14 +7,14 @@ use super::escape::escape_message;
 use super::jobs::{short, when};
 use super::{Align, Look, Mark, facts, format, table};
 
-/// A listing.
+/// Renders a list of queries.
 pub fn question_table(questions: &[v1::QuestionSummary], now_ms: u64, look: &Look) -> String {
     if questions.is_empty() {
-        return "no questions; `sheaf sql` asks one".to_owned();
+        return "no queries; run one with `sheaf sql`".to_owned();
     }
     let heads = [
-        ("question", Align::Whole),
-        ("asked by", Align::Left),
+        ("query", Align::Whole),
+        ("user", Align::Left),
         ("state", Align::Whole),
         ("progress", Align::Left),
         ("time", Align::Whole),
@@ -26,25 +26,25 @@ pub fn question_table(questions: &[v1::QuestionSummary], now_ms: u64, look: &Loo
     table(look, &heads, &questions.iter().map(row).collect::<Vec<_>>())
 }
 
-/// All that is known of a question; what went wrong stands on top.
+/// Renders the details of a query. An error, if any, comes first.
 pub fn question_card(question: &v1::QuestionSummary, now_ms: u64, look: &Look) -> String {
     let failed = !question.error.is_empty();
     let error = if failed { format!("{} {}\n\n", look.mark(Mark::Bad), escape_message(&question.error)) } else { String::new() };
     let known = [
         ("state", question.state.clone()),
-        ("asked by", format!("{} from {}", who(question), question.address)),
-        ("asked", when(question.started_ms, now_ms)),
+        ("user", format!("{} from {}", who(question), question.address)),
+        ("started", when(question.started_ms, now_ms)),
         ("time", took(question, now_ms)),
         ("progress", if failed { String::new() } else { going(question) }),
         ("statement", question.sql.clone()),
     ];
     let known: Vec<_> =
         known.into_iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| (name.to_owned(), text)).collect();
-    let title = look.bold(&format!("Question {}", question.question));
+    let title = look.bold(&format!("Query {}", question.question));
     format!("{error}{title}\n{}{}", facts(&known, look), stage_section(&question.stages, look))
 }
 
-/// The part of a card about stages; nothing where there are none.
+/// Renders the table of query stages, or an empty string if there are none.
 pub fn stage_section(stages: &[v1::QueryStage], look: &Look) -> String {
     if stages.is_empty() {
         return String::new();
@@ -54,15 +54,17 @@ pub fn stage_section(stages: &[v1::QueryStage], look: &Look) -> String {
         ("state", Align::Whole),
         ("tasks", Align::Whole),
         ("rows", Align::Right),
-        ("rows a task", Align::Left),
-        ("seconds a task", Align::Left),
-        ("does", Align::Left),
+        ("rows/task", Align::Left),
+        ("seconds/task", Align::Left),
+        ("operators", Align::Left),
     ];
     let rows: Vec<Vec<String>> = stages.iter().map(|stage| stage_cells(stage, format::count).into()).collect();
-    format!("\n{} (a task: min/median/max)\n{}", look.bold("Stages of the query"), table(look, &heads, &rows))
+    format!("\n{} (per task: min/median/max)\n{}", look.bold("Query stages"), table(look, &heads, &rows))
 }
 
-/// Number, state, tasks, rows, rows a task, seconds a task, and what it does; rows as `count` writes them.
+/// Returns the cells of a stage: number, state, tasks, rows, rows per task, seconds per task, and operators.
+///
+/// Row counts are formatted with `count`.
 pub fn stage_cells(stage: &v1::QueryStage, count: fn(u64) -> String) -> [String; 7] {
     let spread = |spread: Option<v1::Spread>, write: fn(u64) -> String| {
         spread.map(|s| [s.min, s.median, s.max].map(write).join("/")).unwrap_or_default()
@@ -79,13 +81,13 @@ pub fn stage_cells(stage: &v1::QueryStage, count: fn(u64) -> String) -> [String;
     ]
 }
 
-/// The first stage that runs, in a few words.
+/// Summarizes the progress of the first running stage.
 pub fn stage_now(stages: &[v1::QueryStage]) -> Option<String> {
     let now = stages.iter().find(|stage| stage.state == "running")?;
     Some(format!("stage {} of {}, {} of {} tasks", now.stage, stages.len(), now.tasks_done, now.tasks))
 }
 
-/// The name that was proven, and the one that the asker gave.
+/// Returns the authenticated identity that submitted the query, followed by the self-reported user name if it differs.
 pub fn who(question: &v1::QuestionSummary) -> String {
     match question.user.is_empty() || question.user == question.asker {
         true => question.asker.clone(),
@@ -93,13 +95,13 @@ pub fn who(question: &v1::QuestionSummary) -> String {
     }
 }
 
-/// How long it ran, or has run.
+/// Formats how long the query ran, or has been running.
 pub fn took(question: &v1::QuestionSummary, now_ms: u64) -> String {
     let end = if question.ended_ms > 0 { question.ended_ms } else { now_ms };
     format::seconds(end.saturating_sub(question.started_ms) as f64 / 1e3)
 }
 
-/// A statement without its layout.
+/// Collapses the whitespace in a SQL statement so that it fits on one line.
 pub fn one_line(sql: &str) -> String {
     sql.split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -115,7 +117,7 @@ fn going(question: &v1::QuestionSummary) -> String {
     }
 }
 
-/// A question for programs.
+/// Converts a query summary to JSON.
 pub fn question_json(question: &v1::QuestionSummary) -> Value {
     let text = |text: &str| if text.is_empty() { Value::Null } else { json!(text) };
     json!({
@@ -135,7 +137,7 @@ pub fn question_json(question: &v1::QuestionSummary) -> Value {
     })
 }
 
-/// Stages for programs.
+/// Converts query stages to JSON.
 pub fn stages_json(stages: &[v1::QueryStage]) -> Value {
     let spread = |s: v1::Spread| json!({"min": s.min, "median": s.median, "max": s.max});
     let stage = |stage: &v1::QueryStage| {

@@ -1,10 +1,17 @@
-//! The result of a job as text: what the `-o json` object says, for people.
+//! Job result summary: the human-readable form of the object that `-o json` prints.
 //!
-//! Keys read, all optional: `job`, `name`, `state`, `error`, `model {name, version, sha256}` (or
-//! `{reference, sha256}`), `metrics {segment: {metric: value}}`, `undefined {segment: {metric: reason}}`,
-//! `classes` and `confusion` (see [`super::classes`]), `rows {prepared, segment: n}`, `limits [{name, min, max, value, passed}]`, `folds {count, metrics {metric: {mean, std, values}}}`, `checks` (see [`super::checks`]), `phases [{name, seconds, rows}]`, `work [..]` (see
-//! [`super::timing`]), `training {iterations, converged, unit, early_stopping, loss: [..], validation_loss: [..]}`,
-//! `outputs`, `warnings [text]`, `store`.
+//! Reads these optional keys:
+//!
+//! * `job`, `name`, `state`, `error`, `outputs`, `warnings`, `store`
+//! * `model {name, version, sha256}` or `model {reference, sha256}`
+//! * `metrics {segment: {metric: value}}` and `undefined {segment: {metric: reason}}`
+//! * `classes` and `confusion` (see [`super::classes`])
+//! * `rows {prepared, segment: n}`
+//! * `limits [{name, min, max, value, passed}]`
+//! * `folds {count, metrics {metric: {mean, std, values}}}`
+//! * `checks` (see [`super::checks`])
+//! * `phases [{name, seconds, rows}]` and `work` (see [`super::timing`])
+//! * `training {iterations, converged, unit, early_stopping, loss, validation_loss}`
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,10 +24,10 @@ use super::value::format_optional;
 use super::{Look, Mark, checks, classes, findings, format, plot, wrap};
 use crate::cli::DEFAULT_STORE;
 
-/// Segments in the order in which they are shown; others follow by name.
+/// Data splits in display order. Any others follow, sorted by name.
 const SEGMENTS: [&str; 3] = ["train", "validation", "test"];
 
-/// A job's result: one text with every section that the object has something for. Ends with a line break.
+/// Renders every section for which the job result has data. The output ends with a newline.
 pub fn job_result(result: &JobResult, look: &Look) -> String {
     if result.monitor.as_ref().is_some_and(|seen| seen.source == "monitor") {
         let sections = [headline, metrics, findings::closer, checks::checks, warnings, super::at_work::seen, next];
@@ -49,7 +56,7 @@ pub fn job_result(result: &JobResult, look: &Look) -> String {
     shown.join("\n")
 }
 
-/// A section: its heading and its lines. None without lines.
+/// Renders a heading above `body`. Returns `None` if `body` is empty.
 pub(super) fn section(look: &Look, heading: &str, body: String) -> Option<String> {
     (!body.is_empty()).then(|| format!("{}\n{body}", look.bold(heading)))
 }
@@ -76,20 +83,20 @@ fn headline(result: &JobResult, look: &Look) -> Option<String> {
     Some(lines)
 }
 
-/// Rows of the job: those prepared or scored, else those of the segments.
+/// Returns the number of prepared or scored rows, or else the sum over the data splits.
 fn rows(result: &JobResult) -> u64 {
     let of = |name: &str| result.row_count(name);
     of(PREPARED_ROWS).or_else(|| of(SCORED_ROWS)).unwrap_or_else(|| SEGMENTS.iter().filter_map(|s| of(s)).sum())
 }
 
-/// Segments that have metrics or rows, the known ones first.
+/// Returns the data splits under `key` in display order.
 fn segments<T>(by_split: Option<&BTreeMap<String, T>>) -> Vec<(&str, &T)> {
     let mut found: Vec<(&str, &T)> = by_split.into_iter().flatten().map(|(name, values)| (name.as_str(), values)).collect();
     found.sort_by_key(|(name, _)| (SEGMENTS.iter().position(|s| s == name).unwrap_or(SEGMENTS.len()), *name));
     found
 }
 
-/// A table: a line per metric, a column per segment.
+/// Renders a table with one row per metric and one column per data split.
 fn metrics(result: &JobResult, look: &Look) -> Option<String> {
     Some(tabulate_metrics(result, look)? + &undefined(result, look))
 }
@@ -120,7 +127,7 @@ pub(super) fn tabulate_metrics(result: &JobResult, look: &Look) -> Option<String
     Some(tables::table(look, &columns, &rows))
 }
 
-/// Why a metric has no value, a line each.
+/// Renders one line per undefined metric, with the reason.
 fn undefined(result: &JobResult, look: &Look) -> String {
     let lines = segments(result.undefined.get()).into_iter().flat_map(|(segment, metrics)| {
         metrics.iter().map(move |(metric, why)| format!("{segment}.{metric} is not defined: {}", why.as_str()))
@@ -128,7 +135,7 @@ fn undefined(result: &JobResult, look: &Look) -> String {
     lines.map(|line| format!("  {}\n", wrap(&line, look.width - 2, 4))).collect()
 }
 
-/// How far the folds are apart; their means stand among the metrics.
+/// Renders the mean, standard deviation and range of each metric across the cross-validation folds.
 fn folds(result: &JobResult, look: &Look) -> Option<String> {
     let folds = result.folds.as_ref()?;
     let row = |(name, metric): (&String, &FoldMetric)| {
@@ -142,10 +149,10 @@ fn folds(result: &JobResult, look: &Look) -> Option<String> {
         ("metric", Align::Left),
         ("mean", Align::Right),
         ("std", Align::Right),
-        ("lowest", Align::Right),
-        ("highest", Align::Right),
+        ("min", Align::Right),
+        ("max", Align::Right),
     ];
-    let heading = look.bold(&format!("{} folds", folds.count));
+    let heading = look.bold(&format!("cross-validation ({} folds)", folds.count));
     (!rows.is_empty()).then(|| format!("{heading}\n{}", tables::table(look, &columns, &rows)))
 }
 
@@ -161,10 +168,10 @@ fn limits(result: &JobResult, look: &Look) -> Option<String> {
         let value = limit.value.map_or_else(|| "undefined".to_owned(), format::number);
         let mark = look.mark(if limit.passed { Mark::Good } else { Mark::Bad });
         let wanted =
-            if bounds.is_empty() { "nothing to compare with".to_owned() } else { format!("limit {}", bounds.join(" and ")) };
+            if bounds.is_empty() { "no baseline to compare with".to_owned() } else { format!("required {}", bounds.join(" and ")) };
         format!("  {mark} {name} is {value}, {wanted}\n")
     };
-    section(look, "limits", result.limits.iter().flatten().map(line).collect())
+    section(look, "metric thresholds", result.limits.iter().flatten().map(line).collect())
 }
 
 fn training(result: &JobResult, look: &Look) -> Option<String> {
@@ -213,7 +220,7 @@ fn time(result: &JobResult, look: &Look) -> Option<String> {
     if !work.is_empty() {
         body += &format!("\n{work}");
     }
-    section(look, "where the time went", body)
+    section(look, "time breakdown", body)
 }
 
 fn outputs(result: &JobResult, look: &Look) -> Option<String> {
@@ -226,7 +233,7 @@ fn warnings(result: &JobResult, look: &Look) -> Option<String> {
     section(look, "warnings", result.warnings.iter().flatten().map(line).collect())
 }
 
-/// `name@version` of the published model.
+/// Returns `name@version` of the published model.
 fn reference(result: &JobResult) -> Option<String> {
     result.model.get()?.published_reference()
 }
@@ -239,7 +246,7 @@ fn model(result: &JobResult, look: &Look) -> Option<String> {
         (None, Some(used)) => facts.push(("used".to_owned(), used.to_owned())),
         (None, None) => {
             let job = result.job.get().map_or("?", String::as_str);
-            facts.push(("kept".to_owned(), format!("under its job {job}, not in the registry")));
+            facts.push(("stored".to_owned(), format!("with job {job}, not in the registry")));
         }
     }
     facts.extend(result.promotion.as_ref().map(|promotion| ("alias".to_owned(), promotion.text.clone())));
@@ -247,7 +254,7 @@ fn model(result: &JobResult, look: &Look) -> Option<String> {
     section(look, "model", tables::facts(&facts, look))
 }
 
-/// The hash, or its first half if that is all there is room for.
+/// Returns the hash, or its first 32 characters and an ellipsis if it is wider than `width`.
 pub(super) fn fitting_hash(hash: &str, width: usize) -> String {
     if hash.len() <= width { hash.to_owned() } else { format!("{}...", hash.chars().take(32).collect::<String>()) }
 }
@@ -263,20 +270,20 @@ fn next(result: &JobResult, look: &Look) -> Option<String> {
             let store = elsewhere(result);
             vec![
                 format!("sheaf models show {model}{store}"),
-                format!("sheaf predict {model} --table NAME=PATH --to FOLDER{store}"),
+                format!("sheaf predict {model} --table NAME=PATH --to DIR{store}"),
             ]
         }
-        _ if broken => vec!["nothing was published, a limit is broken: change the job file and run it again".to_owned()],
-        _ if failed => vec!["nothing was published: correct what the message names and run it again".to_owned()],
+        _ if broken => vec!["nothing was published because a metric threshold was violated; edit the job file and run it again".to_owned()],
+        _ if failed => vec!["nothing was published; fix the error above and run the job again".to_owned()],
         _ => Vec::new(),
     };
-    // A command with a store's name is longer than a line, and has to be whole to be copied.
+    // Do not wrap commands that include a store path, so that they can be copied.
     let whole = |l: &String| l.contains(" --store ");
     let line = |l: &String| if whole(l) { format!("  {l}\n") } else { format!("  {}\n", wrap(l, look.width - 2, 2)) };
-    section(look, "next", lines.iter().map(line).collect())
+    section(look, "next steps", lines.iter().map(line).collect())
 }
 
-/// The option that names the store of a job's model; nothing for the one that commands take by themselves.
+/// Returns the `--store` option for the job's store, or an empty string for the default store.
 fn elsewhere(result: &JobResult) -> String {
     let own = std::path::absolute(DEFAULT_STORE).unwrap_or_default();
     match result.store.as_deref() {
@@ -285,7 +292,7 @@ fn elsewhere(result: &JobResult) -> String {
     }
 }
 
-/// A word for a shell.
+/// Quotes `word` for a POSIX shell if necessary.
 fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_alphanumeric() || "/._-:@+".contains(c);
     if word.chars().all(plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }

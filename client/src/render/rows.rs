@@ -1,31 +1,33 @@
-//! Rows for people: a line a row, cut to the width of the terminal. Numbers and times are never cut; columns that find no
-//! room are named below. Text cannot move the cursor: what does not print is escaped.
+//! Query result tables, with one line per row, truncated to the terminal width.
+//!
+//! Numbers and timestamps are never truncated. Columns that do not fit are listed below the table. Control characters
+//! are escaped, so that data cannot move the cursor.
 
 use super::escape::escape_value;
 use super::tables::{self, Align};
 use super::{Look, wrap};
 use crate::rows::Cells;
 
-/// Widest text where there is room for all.
+/// Maximum width of a string column.
 const WIDEST: usize = 60;
 
-/// Narrowest text that columns are cut to before the last ones are left out.
+/// Minimum width to which columns shrink before the last columns are omitted.
 const NARROWEST: usize = 8;
 
-/// Space between two cells.
+/// Number of spaces between two cells.
 const SPACE: usize = 3;
 
-/// What stands for null; a text of that name stands in quotes.
+/// The placeholder for a null. A string with the same content is shown in quotes.
 const NULL: &str = "NULL";
 
-/// The rows under their names. Ends with a line break.
+/// Renders the rows below their column names. The output ends with a newline.
 pub fn rows_table(cells: &Cells, look: &Look) -> String {
     if cells.columns.is_empty() {
         return String::new();
     }
     let texts: Vec<Vec<String>> = cells.rows.iter().map(|row| row.iter().map(|cell| shown(cell.as_deref())).collect()).collect();
     let names: Vec<String> = cells.columns.iter().map(|column| escape_value(&column.name).into_owned()).collect();
-    // One space before the first and after the last.
+    // The table has one space before the first column and one after the last.
     let widths = fit(natural(cells, &names, &texts), look.width.saturating_sub(2) + SPACE);
     let align = |numeric| if numeric { Align::Right } else { Align::Whole };
     let heads: Vec<(String, Align)> =
@@ -34,13 +36,13 @@ pub fn rows_table(cells: &Cells, look: &Look) -> String {
     let line = |row: &Vec<String>| row.iter().zip(&widths).map(|(text, width)| cut(text, *width)).collect();
     let mut text = tables::table(look, &heads, &texts.iter().map(line).collect::<Vec<_>>());
     if widths.len() < names.len() {
-        let hidden = format!("not shown for want of room: {}", names[widths.len()..].join(", "));
+        let hidden = format!("columns that do not fit: {}", names[widths.len()..].join(", "));
         text.push_str(&format!("{}\n", wrap(&hidden, look.width, 2)));
     }
     text
 }
 
-/// Width of a column, and how far it may be cut.
+/// The preferred and minimum width of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Width {
     wanted: usize,
@@ -62,7 +64,8 @@ fn natural(cells: &Cells, names: &[String], texts: &[Vec<String>]) -> Vec<Width>
     cells.columns.iter().enumerate().map(column).collect()
 }
 
-/// Widths of as many columns, from the first on, as fit with the space behind each: the widest give way first.
+/// Returns the widths of as many leading columns as fit in `room`, counting a gap after each. The widest columns shrink
+/// first.
 fn fit(mut columns: Vec<Width>, room: usize) -> Vec<usize> {
     let narrowest = |columns: &[Width]| columns.iter().map(|column| column.least + SPACE).sum::<usize>();
     while columns.len() > 1 && narrowest(&columns) > room {

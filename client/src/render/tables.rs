@@ -1,23 +1,22 @@
-//! Tables: borderless, numbers to the right, never wider than the look's width.
+//! Borderless text tables, laid out with `comfy_table` to fit the output width, and aligned key-value lists.
 
 use comfy_table::{Cell, CellAlignment, ColumnConstraint, ContentArrangement, Table, TableComponent, presets};
 
 use super::Look;
 use super::escape::{escape_message, escape_value};
 
-/// How a column stands.
+/// The alignment and wrapping of a table column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Align {
-    /// Text.
+    /// Left-aligned, for text.
     Left,
-    /// Numbers.
+    /// Right-aligned, for numbers.
     Right,
-    /// Text that is never wrapped; others make room.
+    /// Left-aligned and never wrapped. Other columns shrink instead.
     Whole,
 }
 
-/// A table with a header line; each column with its alignment. Cells that do not fit are wrapped. Ends
-/// with a line break.
+/// Renders a table with a header row. Cells that do not fit are wrapped. The output ends with a newline.
 pub fn table(look: &Look, columns: &[(&str, Align)], rows: &[Vec<String>]) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
@@ -49,7 +48,7 @@ fn alignment(align: Align) -> CellAlignment {
     }
 }
 
-/// Lines of `name  value` with the values under each other, indented by two. Ends with a line break.
+/// Renders `name  value` lines with the values aligned, indented by two spaces. The output ends with a newline.
 pub fn facts(facts: &[(String, String)], look: &Look) -> String {
     let names = facts.iter().map(|(name, _)| escape_value(name).chars().count()).max().unwrap_or(0);
     let line = |(name, value): &(String, String)| {

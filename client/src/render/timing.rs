@@ -1,9 +1,12 @@
-//! Where the time of a job went: by phase, by worker, by step, and the one line that says it. Reads the
-//! `work` of a result, or of a job under way.
+//! Time breakdown of a job by phase, worker and step, with a one-line summary of the bottleneck.
 //!
-//! Keys read of each entry, all optional: `phase`, `wall_s`, `read_s`, `compute_s`, `merge_s`, `wait_s` (over
-//! all workers), `workers {number: {read_s, compute_s, merge_s, wait_s, rows, shards}}`, `waited_for {number:
-//! seconds}`, `bytes_read`, `steps {count, wall_s, broadcast_s, compute_s, update_s, overhead_s}`, `shards`.
+//! The input is the `work` list of a job result or of a running job. These optional keys are read from each entry:
+//!
+//! * `phase`, `wall_s`, `bytes_read`, `shards`
+//! * `read_s`, `compute_s`, `merge_s`, `wait_s`, each summed over all workers
+//! * `workers {number: {read_s, compute_s, merge_s, wait_s, rows, shards}}`
+//! * `waited_for {number: seconds}`
+//! * `steps {count, wall_s, broadcast_s, compute_s, update_s, overhead_s}`
 
 use sheaf_records::job_result::{PhaseTiming, WorkerSkew, WorkerTiming};
 
@@ -13,10 +16,10 @@ use super::{Look, format, wrap};
 /// What workers do with their time: name, and how it is drawn on a terminal and in plain text.
 const PARTS: [(&str, char, char); 4] = [("read", '▒', 'r'), ("compute", '█', 'c'), ("merge", '▓', 'm'), ("wait", '░', '.')];
 
-/// Workers that are shown one by one: those that were busy longest.
+/// Maximum number of workers that are listed individually, busiest first.
 const SHOWN_WORKERS: usize = 8;
 
-/// Below this width there is no room for bars beside the numbers.
+/// Minimum output width at which bars are drawn next to the numbers.
 const BARS_FROM: usize = 78;
 
 /// Returns the seconds that all workers spent in a phase, in the order of [`PARTS`].
@@ -24,8 +27,9 @@ fn split_seconds(entry: &PhaseTiming) -> [f64; 4] {
     [entry.read_s, entry.compute_s, entry.merge_s, entry.wait_s]
 }
 
-/// All that is known: a table by phase, the conclusion, the workers and steps of the longest phase. Empty if
-/// no workers took part.
+/// Renders the time per phase, the bottleneck, and the steps and workers of the longest phase.
+///
+/// Returns an empty string if `work` is empty.
 pub fn timing(work: &[PhaseTiming], look: &Look) -> String {
     let Some(longest) = longest(work) else { return by_phase(work, look) };
     let mut out = by_phase(work, look);
@@ -42,42 +46,43 @@ pub fn timing(work: &[PhaseTiming], look: &Look) -> String {
     out
 }
 
-/// What the longest phase spent most of its workers' time on: `72 % of the workers' time in train was waiting
-/// for worker 3, the slowest`.
+/// Describes the activity that took most of the workers' time in the longest phase, for example `72 % of the workers'
+/// time in train was waiting for worker 3, the slowest`.
 pub fn conclusion(work: &[PhaseTiming]) -> Option<String> {
     let entry = longest(work)?;
     let (wait, all) = (entry.wait_s, split_seconds(entry).iter().sum::<f64>());
     let mut waited: Vec<(&str, f64)> = entry.waited_for.iter().map(|(w, s)| (w.as_str(), *s)).collect();
     waited.sort_by(|a, b| b.1.total_cmp(&a.1));
+    // Split the waiting time into waiting for stragglers and waiting for everything else.
     let behind = waited.iter().map(|(_, s)| s).sum::<f64>().min(wait);
     let slowest = waited.first().map_or_else(String::new, |(worker, _)| match waited.len() {
         1 => format!("waiting for worker {worker}, the slowest"),
-        _ => format!("waiting for the slowest worker, most often {worker}"),
+        _ => format!("waiting for the slowest worker, usually worker {worker}"),
     });
     let bytes = Some(entry.bytes_read).filter(|bytes| *bytes > 0).map(|b| format!(" {}", format::bytes(b))).unwrap_or_default();
     let candidates = [
         (entry.compute_s, "computing".to_owned()),
         (entry.read_s, format!("reading and encoding{bytes}")),
-        (entry.merge_s, "merging partials".to_owned()),
+        (entry.merge_s, "merging partial results".to_owned()),
         (behind, slowest),
-        (wait - behind, "waiting for the coordinator and for messages".to_owned()),
+        (wait - behind, "waiting for the coordinator and the network".to_owned()),
     ];
     let (seconds, what) = candidates.into_iter().max_by(|a, b| a.0.total_cmp(&b.0)).filter(|_| all > 0.0)?;
     let phase = &entry.phase;
     Some(format!("{} of the workers' time in {phase} was {what}", format::percent(seconds / all)))
 }
 
-/// The phase that took longest, of those that workers took part in.
+/// Returns the longest of the phases in which workers took part.
 fn longest(work: &[PhaseTiming]) -> Option<&PhaseTiming> {
     let busy = |entry: &&PhaseTiming| split_seconds(entry).iter().any(|s| *s > 0.0);
     work.iter().filter(busy).max_by(|a, b| a.wall_s.total_cmp(&b.wall_s))
 }
 
-/// What workers did in each phase, in seconds over all workers, and how many shards each one took.
+/// Renders the time per activity in each phase, summed over all workers, and the number of shards per worker.
 fn by_phase(work: &[PhaseTiming], look: &Look) -> String {
     let few = |entry: &PhaseTiming| (1..=4).contains(&entry.shards.len());
     let shards = work.iter().any(few);
-    let mut columns = vec![("workers in", Align::Left)];
+    let mut columns = vec![("phase", Align::Left)];
     columns.extend(PARTS.map(|(name, ..)| (name, Align::Right)));
     columns.extend(shards.then_some(("shards by worker", Align::Right)));
     let row = |entry: &PhaseTiming| {
@@ -94,13 +99,14 @@ fn by_phase(work: &[PhaseTiming], look: &Look) -> String {
     if work.is_empty() { String::new() } else { tables::table(look, &columns, &work.iter().map(row).collect::<Vec<_>>()) }
 }
 
-/// `34 steps of 12 ms each: 9.1 ms the busiest worker, 1.2 ms update, 0.3 ms broadcast, 1.4 ms overhead`.
+/// Formats the average step time: `34 steps of 12 ms each: 9.1 ms slowest worker, 1.2 ms update, 0.3 ms broadcast, 1.4
+/// ms overhead`.
 fn steps(entry: &PhaseTiming) -> Option<String> {
     let steps = &entry.steps;
     let many = Some(steps.count).filter(|n| *n > 1)?;
     let each = |seconds: f64| format::seconds(seconds / many as f64);
     Some(format!(
-        "{} steps of {} each: {} the busiest worker, {} update, {} broadcast, {} overhead",
+        "{} steps of {} each: {} slowest worker, {} update, {} broadcast, {} overhead",
         format::count(many),
         each(steps.wall_s),
         each(steps.compute_s),
@@ -110,7 +116,7 @@ fn steps(entry: &PhaseTiming) -> Option<String> {
     ))
 }
 
-/// Each worker of a phase, those that were busy longest first, with a bar of what it did.
+/// Renders the workers of a phase, busiest first, each with a stacked bar of its activities.
 fn by_worker(entry: &PhaseTiming, look: &Look) -> String {
     let mut workers: Vec<(&str, [f64; 4], &WorkerTiming)> = entry
         .workers
@@ -149,23 +155,23 @@ fn by_worker(entry: &PhaseTiming, look: &Look) -> String {
     out
 }
 
-/// What there is to say of workers that are not shown one by one.
+/// Formats the number of unlisted workers and the minimum, median and maximum busy time.
 fn rest(entry: &PhaseTiming, all: usize) -> String {
     let busy = |part: fn(&WorkerSkew) -> f64| entry.skew.as_ref().map(part).map_or_else(|| "-".to_owned(), format::seconds);
     let (min, median, max) = (busy(|skew| skew.min_s), busy(|skew| skew.median_s), busy(|skew| skew.max_s));
-    format!("and {} more; busy {min} at the least, {median} in the middle, {max} at the most", all - SHOWN_WORKERS)
+    format!("and {} more; busy time: min {min}, median {median}, max {max}", all - SHOWN_WORKERS)
 }
 
 fn pick(look: &Look, sign: char, plain: char) -> char {
     if look.plain { plain } else { sign }
 }
 
-/// A bar of `width` columns for the longest worker, its parts in the order of [`PARTS`].
+/// Returns a stacked bar in the order of [`ACTIVITIES`], scaled so that `longest` seconds fill `width` columns.
 fn bar(parts: &[f64; 4], longest: f64, width: usize, look: &Look) -> String {
     let (mut out, mut sum, mut drawn) = (String::new(), 0.0, 0);
     for (part, (.., sign, plain)) in parts.iter().zip(PARTS) {
         sum += part;
-        // Ends are rounded and not lengths, so that the whole is as long as it should be.
+        // Round the cumulative end positions instead of the lengths, so that rounding errors do not add up.
         let end = ((sum / longest) * width as f64).round() as usize;
         out.extend(std::iter::repeat_n(pick(look, sign, plain), end.saturating_sub(drawn)));
         drawn = drawn.max(end);
@@ -209,10 +215,10 @@ mod tests {
         assert_eq!(line(&reading), "64 % of the workers' time in train was reading and encoding 3.0 MiB");
         let mut idle = work();
         idle[1]["wait_s"] = json!(60.0);
-        assert_eq!(line(&idle), "84 % of the workers' time in train was waiting for the coordinator and for messages");
+        assert_eq!(line(&idle), "84 % of the workers' time in train was waiting for the coordinator and the network");
         let mut several = work();
         several[1]["waited_for"] = json!({"1": 1.0, "3": 4.5});
-        assert_eq!(line(&several), "49 % of the workers' time in train was waiting for the slowest worker, most often 3");
+        assert_eq!(line(&several), "49 % of the workers' time in train was waiting for the slowest worker, usually worker 3");
         assert_eq!(conclusion(&[]), None);
         assert_eq!(conclusion(&[PhaseTiming::default()]), None);
     }
@@ -238,7 +244,7 @@ mod tests {
         many[1]["workers"] = Value::Object(workers);
         let text = timing(&parse_work(&many), &Look::terminal(100));
         assert!(text.contains("worker 19") && !text.contains("worker 3 "), "{text}");
-        assert!(text.contains("and 12 more; busy 510 ms at the least"), "{text}");
+        assert!(text.contains("and 12 more; busy time: min 510 ms"), "{text}");
     }
 
     #[test]

@@ -1,36 +1,36 @@
-//! Reading from JSON results: a key that is missing or of another type is simply not shown.
+//! Lenient accessors for JSON results. A key that is missing or has another type is treated as absent.
 
 use serde_json::Value;
 
 use super::format;
 
-/// Text under a key.
+/// Returns the string under `key`.
 pub fn text<'a>(value: &'a Value, key: &str) -> Option<&'a str> {
     value.get(key)?.as_str()
 }
 
-/// A number under a key.
+/// Returns the number under `key`.
 pub fn number(value: &Value, key: &str) -> Option<f64> {
     value.get(key)?.as_f64()
 }
 
-/// A count under a key.
+/// Returns the unsigned integer under `key`.
 pub fn count(value: &Value, key: &str) -> Option<u64> {
     value.get(key)?.as_u64()
 }
 
-/// A list under a key; empty if there is none.
+/// Returns the array under `key`, or an empty slice if there is none.
 pub fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
     value.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-/// The entries of an object under a key, in its order; none if there is no object.
+/// Returns the entries of the object under `key` in order, or an empty list if there is none.
 pub fn entries<'a>(value: &'a Value, key: &str) -> Vec<(&'a str, &'a Value)> {
     let object = value.get(key).and_then(Value::as_object);
     object.into_iter().flatten().map(|(k, v)| (k.as_str(), v)).collect()
 }
 
-/// A single value as people read it; lists and objects as compact JSON.
+/// Formats a value for display. Arrays and objects are written as compact JSON.
 pub fn shown(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),

@@ -1,4 +1,4 @@
-//! A model at work on a page: the newest observation, and the course of what it is judged by.
+//! The monitoring section of the HTML report: the latest observation, and charts of its metrics over time.
 
 use sheaf_job::WITHOUT_LABELS;
 use sheaf_records::observation::{LABELLED, Observation};
@@ -8,11 +8,12 @@ use super::findings::sheets;
 use super::{charts_of, figure};
 use crate::render::at_work::{drifted, figures, observations, verdict};
 
-/// Columns that are bars, and courses of each kind that are drawn.
+/// Maximum number of columns in the PSI bar chart.
 const BARS: usize = 15;
+/// Maximum number of trend charts for each kind of metric.
 const COURSES: usize = 4;
 
-/// One observation, and a list of them that may end with it.
+/// Renders the observation `newest` and the list of observations `history`, which may end with it.
 pub fn seen(newest: &Observation, all: &[Observation]) -> Option<String> {
     let mut said: String =
         newest.broken().map(|limit| format!("<p class=\"bad\">{}</p>", plain(verdict(newest, limit)))).collect();
@@ -41,11 +42,11 @@ pub fn seen(newest: &Observation, all: &[Observation]) -> Option<String> {
     }
     let courses =
         drawn.into_iter().map(|(subject, name)| figure(&plain(format!("{subject}: {name}")), course(all, subject, name)));
-    let charts = charts_of([figure("Drift from training (PSI)", bars(&psi))].into_iter().chain(courses)).unwrap_or_default();
+    let charts = charts_of([figure("Data drift (population stability index)", bars(&psi))].into_iter().chain(courses)).unwrap_or_default();
     sheets(figures(newest).into_iter().chain([observations(all)])).map(|tables| said + &charts + &tables)
 }
 
-/// A figure by observation, beside its limit.
+/// Plots one metric across observations, together with its threshold.
 fn course(all: &[Observation], subject: &str, name: &str) -> Option<String> {
     let names =
         if subject == LABELLED { vec![name.to_owned()] } else { vec![format!("{subject}.{name}"), format!("{name}[{subject}]")] };
@@ -57,6 +58,6 @@ fn course(all: &[Observation], subject: &str, name: &str) -> Option<String> {
         limit.max.or(limit.min)
     };
     let own = Line { name: "", points: points(&|seen| seen.figures.get(subject)?.get(name).copied()), faint: false };
-    let limit = Some(Line { name: "limit", points: points(&limit), faint: false }).filter(|line| !line.points.is_empty());
+    let limit = Some(Line { name: "threshold", points: points(&limit), faint: false }).filter(|line| !line.points.is_empty());
     lines(&Axes { x: "observation", y: "", unit: false }, &[own].into_iter().chain(limit).collect::<Vec<_>>())
 }

@@ -1,4 +1,4 @@
-//! The card of a model: what it is and reads, how good it is and for whom, where it comes from, and how it does at work.
+//! The HTML model card: a model's details, inputs, evaluation, monitoring history and lineage.
 
 use serde_json::Value;
 use sheaf_records::job_result::JobResult;
@@ -9,13 +9,13 @@ use super::{at_work, checks, document, features, findings, measures, quality, se
 use crate::render::at_work::changes;
 use crate::render::{format, models};
 
-/// The page, of a manifest as `sheaf models show` has it, with `inputs` and `observations`.
+/// Renders the model card for a manifest as returned by `sheaf models show`, extended with `inputs` and `observations`.
 pub fn card(model: &str, manifest: &Value, result: &JobResult, observations: &[Observation]) -> String {
     let job = &manifest["job"];
     let aliases = list(manifest, "aliases").iter().filter_map(Value::as_str);
     let words: Vec<&str> = aliases.chain(text(manifest, "algorithm")).chain(text(manifest, "created")).collect();
     let what = [
-        ("predicts", &job["columns"]["target"]),
+        ("target", &job["columns"]["target"]),
         ("parameters", &manifest["parameters"]),
         ("prepare", &job["prepare"]),
         ("sha256", &manifest["sha256"]),
@@ -25,19 +25,19 @@ pub fn card(model: &str, manifest: &Value, result: &JobResult, observations: &[O
         Some(format!("<header><h1>{}</h1><p class=\"quiet\">{}</p></header>\n", plain(model), plain(words.join(" · ")))),
         measures(result),
         section(
-            "What it is",
+            "Model details",
             facts(what.map(|(name, value)| (name.to_owned(), value.as_str().map_or_else(|| value.to_string(), str::to_owned)))),
         ),
-        section("What it reads, and has seen in training", inputs(manifest)),
-        section("How it decides", findings::decision(result)),
-        section("How certain that is", findings::certainty(result)),
-        section("How good it is", quality::charts(result)),
-        section("For whom it works", findings::groups(result)),
-        section("What counts most", features(result)),
-        section("Checks of the data", checks(result)),
-        section("What deserves a look", warnings(result)),
-        section("At work", observations.last().and_then(|newest| at_work::seen(newest, observations))),
-        section("Who put it to work", findings::sheets([changes(&manifest["history"])])),
+        section("Inputs and training data", inputs(manifest)),
+        section("Calibration and decision threshold", findings::decision(result)),
+        section("Confidence intervals", findings::certainty(result)),
+        section("Evaluation plots", quality::charts(result)),
+        section("Metrics by slice", findings::groups(result)),
+        section("Feature importance", features(result)),
+        section("Data quality checks", checks(result)),
+        section("Warnings", warnings(result)),
+        section("Monitoring", observations.last().and_then(|newest| at_work::seen(newest, observations))),
+        section("Promotion history", findings::sheets([changes(&manifest["history"])])),
         section("Lineage", facts(models::origin(manifest, result))),
     ];
     document(model, sections)
@@ -75,7 +75,7 @@ fn inputs(manifest: &Value) -> Option<String> {
         vec![plain(name), plain(kind), missing.unwrap_or_default(), plain(values)]
     };
     table(
-        &[("column", false), ("type", false), ("missing", true), ("range, or most frequent", false)],
+        &[("column", false), ("type", false), ("missing", true), ("range or top values", false)],
         &list(manifest, "inputs").iter().map(row).collect::<Vec<_>>(),
     )
 }

@@ -1,12 +1,14 @@
-//! Charts of a report as SVG. Colours are names that the page's style gives a value, so that light and dark have their own.
+//! SVG charts for the HTML report, drawn with `plotters`.
+//!
+//! Colors are emitted as CSS variables, so that the page's style sheet can define a light and a dark theme.
 
 use std::fmt::Display;
 
 use plotters::prelude::*;
 
-/// Size of a chart: it scales with the page.
+/// The nominal size of a chart in pixels. Charts scale with the page.
 const SIZE: (u32, u32) = (560, 340);
-/// Stand for what the style says: nothing else is drawn in such near blacks.
+/// Placeholder colors, which [`render_svg`] replaces with CSS values. Nothing else is drawn in these near-black colors.
 const INK: RGBColor = RGBColor(1, 2, 3);
 const GRID: RGBColor = RGBColor(4, 5, 6);
 const FIRST: RGBColor = RGBColor(7, 8, 9);
@@ -14,27 +16,27 @@ const SECOND: RGBColor = RGBColor(10, 11, 12);
 const NAMES: [(&str, &str); 4] =
     [("#010203", "currentColor"), ("#040506", "var(--grid)"), ("#070809", "var(--first)"), ("#0A0B0C", "var(--second)")];
 
-/// A line of a chart.
+/// One series of a line chart.
 pub struct Line {
-    /// What it is; empty: it needs no name.
+    /// The label in the legend. An empty label is omitted.
     pub name: &'static str,
-    /// Its points.
+    /// The `(x, y)` points.
     pub points: Vec<(f64, f64)>,
-    /// Whether it stands back: a chance level, a diagonal.
+    /// Whether this is a faint reference line, such as the chance level.
     pub faint: bool,
 }
 
-/// What the axes say.
+/// The labels and ranges of a chart's axes.
 pub struct Axes {
-    /// Below.
+    /// The label of the x axis.
     pub x: &'static str,
-    /// At the left.
+    /// The label of the y axis.
     pub y: &'static str,
-    /// Ranges, where they are known beforehand.
+    /// Whether both axes span 0 to 1 instead of fitting the data.
     pub unit: bool,
 }
 
-/// Lines over the same axes; `None` where none has two points.
+/// Draws a line chart. Returns `None` if no series has at least two points.
 pub fn lines(axes: &Axes, lines: &[Line]) -> Option<String> {
     if lines.iter().all(|line| line.points.len() < 2) {
         return None;
@@ -66,7 +68,7 @@ pub fn lines(axes: &Axes, lines: &[Line]) -> Option<String> {
     })
 }
 
-/// Points, and a diagonal on which both numbers are one.
+/// Draws a scatter plot with the diagonal `y = x` for reference.
 pub fn points(axes: &Axes, points: &[(f64, f64)]) -> Option<String> {
     let (x, y) = ranges(axes, points.iter().copied())?;
     let (low, high) = (x.start.max(y.start), x.end.min(y.end));
@@ -82,7 +84,7 @@ pub fn points(axes: &Axes, points: &[(f64, f64)]) -> Option<String> {
     })
 }
 
-/// Where numbers lie: how many in each of some equal bins.
+/// Draws a histogram with equal-width bins. Returns `None` unless the values span a finite, nonzero range.
 pub fn histogram(axes: &Axes, values: &[f64]) -> Option<String> {
     const BINS: usize = 30;
     let (low, high) = values.iter().fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), x| (low.min(*x), high.max(*x)));
@@ -106,7 +108,7 @@ pub fn histogram(axes: &Axes, values: &[f64]) -> Option<String> {
     })
 }
 
-/// Named numbers as bars, the first one on top.
+/// Draws a horizontal bar chart of labeled values, with the first on top.
 pub fn bars(named: &[(String, f64)]) -> Option<String> {
     const ROW: i32 = 22;
     const NAME: i32 = 210;
@@ -130,7 +132,7 @@ pub fn bars(named: &[(String, f64)]) -> Option<String> {
     })
 }
 
-/// A number of three digits or so.
+/// Formats a number with about three significant digits.
 pub fn number(x: f64) -> String {
     match x.abs() {
         0.0 => "0".to_owned(),
@@ -141,7 +143,7 @@ pub fn number(x: f64) -> String {
     }
 }
 
-/// A number at an axis: round ones have no digits behind the point that are 0.
+/// Formats an axis tick, without trailing zeros after the decimal point.
 fn tick(x: f64) -> String {
     let text = number(x);
     match text.contains('.') && !text.contains('e') {
@@ -156,7 +158,8 @@ fn shortened(text: &str, most: usize) -> String {
 
 type Range = std::ops::Range<f64>;
 
-/// Ranges that hold all points, with a little room; `None` without points.
+/// Returns axis ranges that contain every finite point, with a small vertical margin. Returns `None` if there is no
+/// such point.
 fn ranges(axes: &Axes, points: impl Iterator<Item = (f64, f64)>) -> Option<(Range, Range)> {
     let mut found: Option<[f64; 4]> = None;
     for (x, y) in points.filter(|(x, y)| x.is_finite() && y.is_finite()) {
@@ -200,14 +203,16 @@ where
     Ok(chart)
 }
 
-/// The text of a drawing with the style's names in it. Only a broken drawing library fails, and then the chart is left out.
+/// Runs `draw` and replaces the placeholder colors in its SVG with CSS values.
+///
+/// Returns `None` if `plotters` fails, in which case the chart is omitted.
 fn drawn(draw: impl FnOnce(&mut String) -> Drawn<()>) -> Option<String> {
     let mut text = String::new();
     draw(&mut text).ok()?;
     Some(NAMES.iter().fold(text, |text, (color, name)| text.replace(color, name)))
 }
 
-/// Text of a page: nothing in it is markup.
+/// Escapes text for use in HTML.
 pub fn plain(text: impl Display) -> String {
     text.to_string().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }

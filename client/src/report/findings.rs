@@ -1,4 +1,5 @@
-//! The parts of a report that not every job has: its search, its decision, intervals, slices and what features mean.
+//! Optional sections of the HTML report: hyperparameter search, backtests, decision threshold, confidence intervals,
+//! metrics by slice, permutation feature importance and partial dependence.
 
 use serde_json::Value;
 use sheaf_records::job_result::{JobResult, PermutationImportance};
@@ -8,10 +9,12 @@ use super::{charts_of, figure, table};
 use crate::render::Align;
 use crate::render::findings::{self, Sheet};
 
-/// Bars of a chart, and classes whose dependence is drawn.
+/// Maximum number of bars in the feature importance chart.
 const MOST_BARS: usize = 25;
+/// Maximum number of classes for which partial dependence is plotted.
 const MOST_CLASSES: usize = 3;
 
+/// Renders titled tables as HTML. Returns `None` if all of them are empty.
 pub fn sheets(sheets: impl IntoIterator<Item = Sheet>) -> Option<String> {
     let one = |sheet: Sheet| {
         let heads: Vec<(&str, bool)> = sheet.heads.iter().map(|(name, align)| (name.as_str(), *align == Align::Right)).collect();
@@ -46,11 +49,11 @@ pub fn explanation(result: &JobResult) -> Option<String> {
     let found = result.explanation.as_ref()?;
     let loss = |feature: &PermutationImportance| Some((feature.feature.clone(), feature.mean?));
     let losses: Vec<(String, f64)> = found.importance.iter().filter_map(loss).take(MOST_BARS).collect();
-    let mut figures = vec![figure(&format!("How much worse {} is with a feature shuffled", plain(&found.metric)), bars(&losses))];
+    let mut figures = vec![figure(&format!("Permutation feature importance ({})", plain(&found.metric)), bars(&losses))];
     for curve in &found.dependence {
         for (class, means) in curve.means.iter().enumerate().take(MOST_CLASSES) {
-            let of = found.classes.iter().flatten().nth(class).map(|class| format!(" of {class}")).unwrap_or_default();
-            figures.push(figure(&plain(format!("Mean prediction{of} by {}", curve.feature)), dependence(&curve.values, means)));
+            let of = found.classes.iter().flatten().nth(class).map(|class| format!(" (class {class})")).unwrap_or_default();
+            figures.push(figure(&plain(format!("Partial dependence{of}: {}", curve.feature)), dependence(&curve.values, means)));
         }
     }
     charts_of(figures)
@@ -64,7 +67,7 @@ fn dependence(values: &[Value], means: &[Option<f64>]) -> Option<String> {
     }
     let points = values.iter().zip(means).filter_map(|(x, y)| x.as_f64().zip(*y)).collect();
     lines(
-        &Axes { x: "value that all rows are given", y: "mean prediction", unit: false },
+        &Axes { x: "Feature value", y: "Mean prediction", unit: false },
         &[Line { name: "", points, faint: false }],
     )
 }

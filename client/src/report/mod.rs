@@ -1,5 +1,6 @@
-//! A job's result as one page: what came of it, how good the model is and why, and where time went. It loads nothing from
-//! elsewhere, and prints.
+//! The HTML report of a job: its metrics, model evaluation, explanations, timings and lineage.
+//!
+//! The report is one self-contained, printable page that loads no external resources.
 
 mod at_work;
 mod card;
@@ -18,32 +19,32 @@ use crate::render::format;
 pub use card::card;
 use charts::{Axes, Line, bars, lines, number, plain};
 
-/// Columns of a table with more say so.
+/// Maximum number of rows in a table. A note below the table counts the omitted rows.
 const MOST_ROWS: usize = 40;
 
-/// The page. Keys read are those of the result object (`-o json`), all optional.
+/// Renders the report for a job result, which is the object that `-o json` prints. Every key is optional.
 pub fn page(result: &JobResult, observations: &[Observation]) -> String {
     let name = result.name.as_deref().unwrap_or("job");
     let sections = [
         head(result),
-        section("At work", result.monitor.as_ref().and_then(|newest| at_work::seen(newest, observations))),
+        section("Monitoring", result.monitor.as_ref().and_then(|newest| at_work::seen(newest, observations))),
         measures(result),
-        section("At past dates", findings::backtests(result)),
+        section("Backtests", findings::backtests(result)),
         section("Data and split", recipe::data(result)),
-        section("Checks of the data", checks(result)),
-        section("Feature steps", recipe::steps(result)),
-        section("The search", findings::search(result)),
-        section("How it decides", findings::decision(result)),
-        section("How certain that is", findings::certainty(result)),
-        section("How good it is", quality::charts(result)),
-        section("What is taken for what", quality::confusion(result)),
-        section("For whom it works", findings::groups(result)),
-        section("What counts most", features(result)),
-        section("What features mean to it", findings::explanation(result)),
+        section("Data quality checks", checks(result)),
+        section("Feature engineering", recipe::steps(result)),
+        section("Hyperparameter search", findings::search(result)),
+        section("Calibration and decision threshold", findings::decision(result)),
+        section("Confidence intervals", findings::certainty(result)),
+        section("Evaluation plots", quality::charts(result)),
+        section("Confusion matrix", quality::confusion(result)),
+        section("Metrics by slice", findings::groups(result)),
+        section("Feature importance", features(result)),
+        section("Permutation feature importance and partial dependence", findings::explanation(result)),
         section("Training", training(result)),
-        section("Where time went", time(result)),
-        section("What deserves a look", warnings(result)),
-        section("How it came to be", origin(result)),
+        section("Time breakdown", time(result)),
+        section("Warnings", warnings(result)),
+        section("Lineage", origin(result)),
     ];
     document(name, sections)
 }
@@ -62,7 +63,7 @@ fn section(title: &str, body: Option<String>) -> Option<String> {
     body.map(|body| format!("<section><h2>{title}</h2>\n{body}</section>\n"))
 }
 
-/// A chart with its title.
+/// Wraps a chart in a `<figure>` with a caption. `title` must already be escaped.
 fn figure(title: &str, svg: Option<String>) -> Option<String> {
     svg.map(|svg| format!("<figure><figcaption>{title}</figcaption>{svg}</figure>\n"))
 }
@@ -72,7 +73,9 @@ fn charts_of(figures: impl IntoIterator<Item = Option<String>>) -> Option<String
     (!figures.is_empty()).then(|| format!("<div class=\"charts\">{figures}</div>\n"))
 }
 
-/// A table; cells of the columns marked so are numbers.
+/// Renders a table, or `None` if it has no rows.
+///
+/// Each header has a flag that marks its column as numeric. Cells must already be escaped.
 fn table(heads: &[(&str, bool)], rows: &[Vec<String>]) -> Option<String> {
     if rows.is_empty() {
         return None;
@@ -107,7 +110,7 @@ fn head(result: &JobResult) -> Option<String> {
     ))
 }
 
-/// The measures of the last segment as large numbers, all of them in a table, and the limits.
+/// Renders the headline metrics of the last data split, a table of all metrics, and the metric thresholds.
 fn measures(result: &JobResult) -> Option<String> {
     let order = ["train", "validation", "folds", "test"];
     let mut segments: Vec<(&str, &MetricValues)> =
@@ -119,7 +122,7 @@ fn measures(result: &JobResult) -> Option<String> {
         best.iter().take(6).map(|(name, value)| format!("<div><b>{}</b>{}</div>", shown(*value), plain(name))).collect();
     let names: Vec<&String> = best.keys().collect();
     let heads: Vec<(&str, bool)> =
-        std::iter::once(("measure", false)).chain(segments.iter().map(|(name, _)| (*name, true))).collect();
+        std::iter::once(("metric", false)).chain(segments.iter().map(|(name, _)| (*name, true))).collect();
     let row = |name: &&String| {
         std::iter::once(plain(name))
             .chain(segments.iter().map(|(_, values)| shown(values.get(*name).copied().flatten())))
@@ -134,16 +137,16 @@ fn measures(result: &JobResult) -> Option<String> {
         vec![plain(&limit.name), shown(limit.value), wanted.join(", "), passed(limit.passed)]
     };
     let limits: Vec<Vec<String>> = result.limits.iter().flatten().map(limit).collect();
-    let limits = table(&[("limit", false), ("is", true), ("must be", false), ("", false)], &limits).unwrap_or_default();
+    let limits = table(&[("metric threshold", false), ("value", true), ("required", false), ("", false)], &limits).unwrap_or_default();
     Some(format!(
-        "<p class=\"quiet\">on the {} rows</p><div class=\"numbers\">{large}</div>\n{}{limits}",
+        "<p class=\"quiet\">Data split: {}</p><div class=\"numbers\">{large}</div>\n{}{limits}",
         plain(last),
         table(&heads, &rows)?
     ))
 }
 
 fn passed(is_passed: bool) -> String {
-    if is_passed { "<span class=\"good\">passed</span>" } else { "<span class=\"bad\">broken</span>" }.to_owned()
+    if is_passed { "<span class=\"good\">passed</span>" } else { "<span class=\"bad\">failed</span>" }.to_owned()
 }
 
 fn checks(result: &JobResult) -> Option<String> {
@@ -151,15 +154,15 @@ fn checks(result: &JobResult) -> Option<String> {
         vec![plain(&check.name), passed(check.passed), format::count(check.violations), plain(&check.message)]
     };
     let rows: Vec<Vec<String>> = result.checks.iter().flatten().map(row).collect();
-    table(&[("check", false), ("", false), ("rows against it", true), ("what it says", false)], &rows)
+    table(&[("check", false), ("", false), ("failing rows", true), ("message", false)], &rows)
 }
 
 fn features(result: &JobResult) -> Option<String> {
     let found = result.features.as_ref()?;
     let largest: Vec<(String, f64)> = found.largest.iter().filter_map(|(name, value)| Some((name.clone(), (*value)?))).collect();
     let title = match found.by {
-        RankingCriterion::Gain => "How much each feature's splits gained",
-        RankingCriterion::Coefficient => "Largest coefficients, each in the unit of its feature",
+        RankingCriterion::Gain => "Feature importance (total split gain)",
+        RankingCriterion::Coefficient => "Largest coefficients (in original feature units)",
     };
     charts_of([figure(title, bars(&largest))])
 }
@@ -172,7 +175,7 @@ fn training(result: &JobResult) -> Option<String> {
         faint: false,
     };
     let axes = Axes { x: "step", y: "loss", unit: false };
-    let drawn = lines(&axes, &[curve(&training.loss, "training rows"), curve(&training.validation_loss, "validation rows")]);
+    let drawn = lines(&axes, &[curve(&training.loss, "training loss"), curve(&training.validation_loss, "validation loss")]);
     let said = |value: String, name: &str| vec![name.to_owned(), value];
     let iterations = training.iterations.to_string();
     let rows = match &training.unit {
@@ -183,13 +186,13 @@ fn training(result: &JobResult) -> Option<String> {
     };
     let rows: Vec<Vec<String>> = rows.into_iter().flatten().collect();
     let facts = table(&[("", false), ("", false)], &rows).unwrap_or_default();
-    charts_of([figure("Loss by step", drawn)]).map(|charts| charts + &facts)
+    charts_of([figure("Learning curve", drawn)]).map(|charts| charts + &facts)
 }
 
 fn time(result: &JobResult) -> Option<String> {
     let phase = |phase: &PhaseDuration| (phase.name.clone(), (phase.seconds * 1e3).ceil() / 1e3);
     let phases: Vec<(String, f64)> = result.phases.iter().flatten().map(phase).collect();
-    charts_of([figure("Seconds by phase", bars(&phases))])
+    charts_of([figure("Time per phase (seconds)", bars(&phases))])
 }
 
 fn warnings(result: &JobResult) -> Option<String> {
@@ -205,8 +208,8 @@ fn origin(result: &JobResult) -> Option<String> {
         ("model", published),
         ("promotion", result.promotion.as_ref().map(|promotion| promotion.text.clone())),
         ("trigger", result.trigger.clone()),
-        ("hash of the model", model.map(|model| model.sha256.clone())),
-        ("hash of the data", result.data.clone()),
+        ("model hash", model.map(|model| model.sha256.clone())),
+        ("data fingerprint", result.data.clone()),
         ("parameters", result.params.as_ref().and_then(recipe::parameters)),
     ];
     let row = |(name, value): (&str, Option<String>)| {
@@ -255,7 +258,7 @@ mod tests {
             })),
             &[],
         );
-        for part in ["left out", ">123<", "data: here; leak: false", "0.001"] {
+        for part in ["excluded", ">123<", "data: here; leak: false", "0.001"] {
             assert!(page.contains(part), "{part}: {page}");
         }
     }

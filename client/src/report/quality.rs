@@ -1,5 +1,7 @@
-//! How good a model is, in pictures: of probabilities ROC, precision and recall, and calibration; of numbers what was predicted
-//! beside what was right; of many classes what is taken for what.
+//! Model evaluation plots for the HTML report.
+//!
+//! Binary classifiers get ROC, precision-recall and calibration curves. Regressors get a plot of actual against
+//! predicted values and a histogram of residuals. Multiclass models get a confusion matrix.
 
 use sheaf_records::job_result::JobResult;
 
@@ -7,16 +9,18 @@ use super::charts::{Axes, Line, histogram, lines, plain, points};
 use super::{charts_of, figure};
 use crate::render::format;
 
-/// Groups of rows of a calibration curve.
+/// Target number of bins in the calibration curve.
 const GROUPS: f64 = 12.0;
 
-/// The charts that a result has data for.
+/// Renders the plots for which the result has data.
 pub fn charts(result: &JobResult) -> Option<String> {
     let (segment, curve) = result.curves.first_key_value()?;
     let drawn = if curve.scores.is_empty() { of_numbers(&curve.rows) } else { of_probabilities(&curve.scores) };
-    drawn.map(|charts| format!("<p class=\"quiet\">on the {} rows</p>{charts}", plain(segment)))
+    drawn.map(|charts| format!("<p class=\"quiet\">Data split: {}</p>{charts}", plain(segment)))
 }
 
+/// Draws the ROC, precision-recall and calibration curves from `[score, positive weight, negative weight]` entries in
+/// descending order of score.
 fn of_probabilities(scores: &[[f64; 3]]) -> Option<String> {
     let (positive, negative) = scores.iter().fold((0.0, 0.0), |(p, n), [_, positive, negative]| (p + positive, n + negative));
     let (mut hits, mut alarms) = (0.0, 0.0);
@@ -31,21 +35,21 @@ fn of_probabilities(scores: &[[f64; 3]]) -> Option<String> {
     let faint = |points: [(f64, f64); 2]| Line { name: "", points: points.to_vec(), faint: true };
     let base = positive / (positive + negative);
     let roc_axes =
-        Axes { x: "share of the negative rows that are alarms", y: "share of the positive rows that are found", unit: true };
+        Axes { x: "False positive rate", y: "True positive rate", unit: true };
     let precision_axes = Axes {
-        x: "share of the positive rows that are found (recall)",
-        y: "share of the alarms that are right (precision)",
+        x: "Recall",
+        y: "Precision",
         unit: true,
     };
-    let calibration_axes = Axes { x: "mean prediction", y: "share of positive rows", unit: false };
+    let calibration_axes = Axes { x: "Mean predicted probability", y: "Fraction of positives", unit: false };
     charts_of([
-        figure("ROC", lines(&roc_axes, &[line(roc), faint([(0.0, 0.0), (1.0, 1.0)])])),
-        figure("Precision and recall", lines(&precision_axes, &[line(precision), faint([(0.0, base), (1.0, base)])])),
-        figure("Calibration", points(&calibration_axes, &calibration(scores, positive + negative))),
+        figure("ROC curve", lines(&roc_axes, &[line(roc), faint([(0.0, 0.0), (1.0, 1.0)])])),
+        figure("Precision-recall curve", lines(&precision_axes, &[line(precision), faint([(0.0, base), (1.0, base)])])),
+        figure("Calibration curve", points(&calibration_axes, &calibration(scores, positive + negative))),
     ])
 }
 
-/// Mean prediction and share of positive rows of groups of equal weight.
+/// Returns the mean prediction and the fraction of positives in bins of roughly equal weight.
 fn calibration(scores: &[[f64; 3]], total: f64) -> Vec<(f64, f64)> {
     let (mut out, mut open) = (Vec::new(), [0.0; 3]);
     for (at, [score, positive, negative]) in scores.iter().enumerate() {
@@ -62,14 +66,16 @@ fn calibration(scores: &[[f64; 3]], total: f64) -> Vec<(f64, f64)> {
 fn of_numbers(rows: &[[f64; 2]]) -> Option<String> {
     let both: Vec<(f64, f64)> = rows.iter().map(|[predicted, right]| (*predicted, *right)).collect();
     let errors: Vec<f64> = rows.iter().map(|[predicted, right]| right - predicted).collect();
-    let axes = Axes { x: "predicted", y: "right", unit: false };
+    let axes = Axes { x: "Predicted value", y: "Actual value", unit: false };
     charts_of([
-        figure("What was predicted, and what was right", points(&axes, &both)),
-        figure("Errors (right less predicted)", histogram(&Axes { x: "error", y: "rows of those drawn", unit: false }, &errors)),
+        figure("Actual vs. predicted values", points(&axes, &both)),
+        figure("Residuals (actual minus predicted)", histogram(&Axes { x: "Residual", y: "Count (sampled rows)", unit: false }, &errors)),
     ])
 }
 
-/// The confusion matrix of the last segment; the darker a cell, the more rows of its class.
+/// Renders the confusion matrix of the test split, or else of the validation or train split.
+///
+/// Each cell is shaded by its share of the true class.
 pub fn confusion(result: &JobResult) -> Option<String> {
     let all = result.confusion.as_ref()?;
     let of = |segment: &str| all.get_key_value(segment);
@@ -92,6 +98,6 @@ pub fn confusion(result: &JobResult) -> Option<String> {
     };
     let body: String = classes.iter().zip(counts).map(row).collect();
     Some(format!(
-        "<p class=\"quiet\">on the {segment} rows</p><div class=\"table\"><table><thead><tr><th>right \\ predicted</th>{heads}</tr></thead><tbody>{body}</tbody></table></div>\n"
+        "<p class=\"quiet\">Data split: {segment}</p><div class=\"table\"><table><thead><tr><th>true \\ predicted</th>{heads}</tr></thead><tbody>{body}</tbody></table></div>\n"
     ))
 }

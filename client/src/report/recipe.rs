@@ -1,4 +1,6 @@
-//! The training recipe of a model: data, split and feature steps. Keys read, all optional: `recipe {tables, target, target_transform, split, steps}`, `rows`.
+//! The training recipe in the HTML report: the data, the split and the feature steps.
+//!
+//! Reads these optional keys: `recipe {tables, target, target_transform, split, steps}` and `rows`.
 
 use std::collections::BTreeMap;
 
@@ -22,9 +24,9 @@ pub fn data(result: &JobResult) -> Option<String> {
     let all = result.row_count(PREPARED_ROWS)?;
     let counted = |name| Some((name, result.row_count(name)?));
     let used: Vec<(&str, u64)> = ["train", "validation", "test"].into_iter().filter_map(counted).collect();
-    // As those in the gap of a split by time.
+    // Some rows may be in no split, such as those in the gap of a time-based split.
     let rest = all.saturating_sub(used.iter().map(|(_, rows)| rows).sum());
-    let rest = (rest > 0 && counted("train").is_some()).then_some(("left out", rest));
+    let rest = (rest > 0 && counted("train").is_some()).then_some(("excluded", rest));
     let row =
         |(name, rows): (&str, u64)| vec![name.to_owned(), format::count(rows), format::percent(rows as f64 / all.max(1) as f64)];
     let segments: Vec<Vec<String>> = [("prepared", all)].into_iter().chain(used).chain(rest).map(row).collect();
@@ -34,10 +36,10 @@ pub fn data(result: &JobResult) -> Option<String> {
 
 pub fn steps(result: &JobResult) -> Option<String> {
     let row = |step: &RecipeStep| vec![plain(&step.name), format!("<code>{}</code>", plain(written(&step.arguments)))];
-    table(&[("step", false), ("with", false)], &result.recipe.as_ref()?.steps.iter().map(row).collect::<Vec<_>>())
+    table(&[("step", false), ("arguments", false)], &result.recipe.as_ref()?.steps.iter().map(row).collect::<Vec<_>>())
 }
 
-/// The parameters of a run, each of which is its value under the name of its type.
+/// Formats the parameters of a run. Each value is stored as an object whose only key is the name of its type.
 pub fn parameters(params: &BTreeMap<String, Param>) -> Option<String> {
     let of = |(name, param): (&String, &Param)| {
         let typed = json!(param);
@@ -47,7 +49,7 @@ pub fn parameters(params: &BTreeMap<String, Param>) -> Option<String> {
     Some(params.iter().map(of).collect::<Vec<_>>().join("; ")).filter(|said| !said.is_empty())
 }
 
-/// A value without the marks of JSON.
+/// Formats a JSON value without quotes, brackets or braces.
 fn written(value: &Value) -> String {
     match value {
         Value::String(word) => word.clone(),

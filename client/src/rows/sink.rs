@@ -1,4 +1,4 @@
-//! Where rows go: standard output, or a file that appears under its name once it is whole.
+//! Output sink: standard output, or a file that is committed atomically.
 
 use std::fs::Permissions;
 use std::io::{self, BufWriter, Write};
@@ -12,21 +12,21 @@ use tempfile::NamedTempFile;
 
 use crate::failure::Failure;
 
-/// Bytes that are written at once.
+/// Size of the write buffer in bytes.
 const BUFFER: usize = 1 << 18;
 
-/// A place for bytes.
+/// A buffered destination for output.
 pub struct Sink {
     inner: Inner,
     closed: Closed,
 }
 
-/// Whether whoever read has gone, as `head` does: what follows is written to nobody.
+/// A shared flag that is set when the reader closes the pipe, as `head` does.
 #[derive(Debug, Clone, Default)]
 pub struct Closed(Arc<AtomicBool>);
 
 impl Closed {
-    /// Whether it is so.
+    /// Returns true if the reader has closed the pipe.
     pub fn is_closed(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -38,34 +38,35 @@ enum Inner {
 }
 
 impl Sink {
-    /// Standard output.
+    /// Creates a sink for standard output.
     pub fn stdout() -> Self {
         Self { inner: Inner::Stdout(BufWriter::with_capacity(BUFFER, io::stdout())), closed: Closed::default() }
     }
 
-    /// A file, replaced as a whole by [`Sink::commit`]; until then nothing is there under its name.
+    /// Creates a sink that writes to a temporary file. [`OutputSink::commit`] renames it to `path`, which is unchanged
+    /// until then.
     pub fn file(path: &Path) -> Result<Self, Failure> {
         let refused = |e: io::Error| {
             let exit = if e.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
             Failure::new(exit, format!("--to {}: {e}", path.display()))
         };
         if path.is_dir() {
-            return Err(Failure::usage(format!("--to {}: it is a folder; name a file", path.display())));
+            return Err(Failure::usage(format!("--to {}: expected a file, got a directory", path.display())));
         }
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut builder = tempfile::Builder::new();
-        // As any new file; the process's mask takes away from it.
+        // Use the default mode for new files, to which the umask applies.
         let file = builder.prefix(".sheaf-").permissions(Permissions::from_mode(0o666)).tempfile_in(folder).map_err(refused)?;
         let file = BufWriter::with_capacity(BUFFER, file);
         Ok(Self { inner: Inner::File { path: path.to_owned(), file }, closed: Closed::default() })
     }
 
-    /// Tells, also once the sink is in other hands, whether anybody still reads.
+    /// Returns the broken-pipe flag, which remains usable after the sink has moved into a writer.
     pub fn closed(&self) -> Closed {
         self.closed.clone()
     }
 
-    /// Writes what is left, and gives the file its name.
+    /// Flushes the output and renames the file to its final name.
     pub fn commit(mut self) -> Result<(), Failure> {
         match self.flush() {
             Err(_) if self.closed.is_closed() => return Ok(()),
@@ -74,7 +75,7 @@ impl Sink {
         let Inner::File { path, file } = self.inner else { return Ok(()) };
         let file = file.into_inner().map_err(|e| write_failure(e.into_error()))?;
         file.as_file().sync_all().map_err(write_failure)?;
-        file.persist(&path).map_err(|e| Failure::new(Exit::Failed, format!("write {}: {}", path.display(), e.error)))?;
+        file.persist(&path).map_err(|e| Failure::new(Exit::Failed, format!("failed to write {}: {}", path.display(), e.error)))?;
         Ok(())
     }
 
@@ -86,9 +87,9 @@ impl Sink {
     }
 }
 
-/// What it means that bytes cannot be written.
+/// Converts a write error to a command error.
 pub fn write_failure(error: impl std::fmt::Display) -> Failure {
-    Failure::new(Exit::Failed, format!("write the rows: {error}"))
+    Failure::new(Exit::Failed, format!("failed to write the output: {error}"))
 }
 
 impl Write for Sink {
@@ -135,7 +136,7 @@ mod tests {
     fn a_place_that_is_none_is_said() {
         let folder = tempfile::tempdir().unwrap();
         let error = |path: &Path| Sink::file(path).map(drop).unwrap_err();
-        assert!(error(folder.path()).message.ends_with("it is a folder; name a file"));
+        assert!(error(folder.path()).message.ends_with("expected a file, got a directory"));
         assert_eq!(error(&folder.path().join("none/out.csv")).exit, Exit::NotFound);
     }
 }

@@ -1,6 +1,9 @@
-//! Rows for programs. JSON: one object a line, numbers as numbers, NaN and infinities as null, times as ISO texts in
-//! UTC, nulls written out. CSV: a header, quotes where they are needed, null as an empty field, lists as text. Parquet and
-//! Arrow: the rows as they are.
+//! Machine-readable row formats, written with the Arrow and Parquet crates.
+//!
+//! * JSON: one object per line with explicit nulls. NaN and infinities become null, and timestamps become ISO 8601
+//!   strings in UTC.
+//! * CSV: a header, quotes where needed, null as an empty field, and lists as strings.
+//! * Parquet and Arrow IPC: the rows unchanged.
 
 use std::io::Write;
 
@@ -19,27 +22,27 @@ use super::{in_utc, replaced, write_failure};
 use crate::cli::RowFormat;
 use crate::failure::Failure;
 
-/// Writes rows in a format.
+/// Writes record batches in a machine-readable format.
 pub enum Writer<W: Write + Send> {
-    /// One object a line.
+    /// JSON lines.
     Json(Box<JsonWriter<W, LineDelimited>>),
-    /// A header and a line a row.
+    /// CSV with a header.
     Csv(Box<csv::Writer<W>>),
     /// A Parquet file.
     Parquet(Box<ArrowWriter<W>>),
-    /// A stream of batches.
+    /// An Arrow IPC stream.
     Arrow(Box<StreamWriter<W>>),
 }
 
 impl<W: Write + Send> Writer<W> {
-    /// Starts a file of rows. A table for people is none.
+    /// Creates a writer. Fails for the table format, which is rendered separately.
     pub fn new(format: RowFormat, schema: &SchemaRef, sink: W) -> Result<Self, Failure> {
         match format {
-            RowFormat::Table => Err(Failure::usage("a table is printed, not written")),
+            RowFormat::Table => Err(Failure::usage("the table format can only be printed")),
             RowFormat::Json => Ok(Self::Json(Box::new(WriterBuilder::new().with_explicit_nulls(true).build(sink)))),
             RowFormat::Csv => {
                 let mut writer = csv::WriterBuilder::new().with_header(true).build(sink);
-                // Names stand there even where no rows follow.
+                // Write the header now, so that it is present even if there are no rows.
                 writer
                     .write(&flat(&RecordBatch::new_empty(SchemaRef::clone(schema))).map_err(write_failure)?)
                     .map_err(write_failure)?;
@@ -54,7 +57,7 @@ impl<W: Write + Send> Writer<W> {
         }
     }
 
-    /// Writes rows.
+    /// Writes a record batch.
     pub fn write(&mut self, rows: &RecordBatch) -> Result<(), Failure> {
         match self {
             Self::Json(writer) => in_utc(rows).and_then(|rows| writer.write(&rows)).map_err(write_failure),
@@ -64,19 +67,19 @@ impl<W: Write + Send> Writer<W> {
         }
     }
 
-    /// Ends the file and gives the sink back.
+    /// Completes the output and returns the sink.
     pub fn finish(self) -> Result<W, Failure> {
         match self {
             Self::Json(mut writer) => writer.finish().map(|()| writer.into_inner()).map_err(write_failure),
             Self::Csv(writer) => Ok(writer.into_inner()),
             Self::Parquet(writer) => writer.into_inner().map_err(write_failure),
-            // It ends the stream.
+            // `into_inner` writes the end-of-stream marker.
             Self::Arrow(writer) => writer.into_inner().map_err(write_failure),
         }
     }
 }
 
-/// Rows that stand on one line each: lists and their kin as text.
+/// Prepares rows for CSV: converts timestamps to UTC, and nested, dictionary and interval columns to strings.
 fn flat(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let plain = |kind: &DataType| !kind.is_nested() && !matches!(kind, DataType::Dictionary(..) | DataType::Interval(_));
     replaced(&in_utc(rows)?, |field| (!plain(field.data_type())).then_some(DataType::Utf8))

@@ -1,16 +1,16 @@
-//! What only several snapshots show: how losses went, and what workers did of late.
+//! Time series accumulated across snapshots: the loss curve of each job and the recent timings of each worker.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::snapshot::{Shares, Snapshot};
 
-/// Losses kept of a job.
+/// Maximum number of loss values that are retained per job.
 const LOSSES: usize = 240;
 
-/// Snapshots that a worker's recent time looks back on: five seconds.
+/// Number of snapshots in the sliding window of worker timings, which covers about five seconds.
 const RECENT: usize = 10;
 
-/// Gathered since the screen was opened.
+/// Values accumulated since the dashboard was opened.
 #[derive(Debug, Clone, Default)]
 pub struct History {
     losses: BTreeMap<String, Vec<(u64, f64)>>,
@@ -18,7 +18,7 @@ pub struct History {
 }
 
 impl History {
-    /// Takes in a snapshot; what it does not hold any more is forgotten.
+    /// Records a snapshot, and forgets the jobs and workers that are no longer in it.
     pub fn add(&mut self, snapshot: &Snapshot) {
         self.losses.retain(|job, _| snapshot.jobs.iter().any(|known| known.job == *job));
         self.spent.retain(|worker, _| snapshot.workers.iter().any(|known| known.worker == *worker));
@@ -29,7 +29,7 @@ impl History {
                 losses.push((step, loss));
             }
             if losses.len() > LOSSES {
-                // Every second one goes, so that the curve keeps its whole length.
+                // Drop every second value, so that the curve still spans the whole run.
                 let mut kept = false;
                 losses.retain(|_| {
                     kept = !kept;
@@ -46,12 +46,12 @@ impl History {
         }
     }
 
-    /// Losses of a job in the order of its steps.
+    /// Returns the losses of a job in step order.
     pub fn losses(&self, job: &str) -> Vec<f64> {
         self.losses.get(job).map(|losses| losses.iter().map(|(_, loss)| *loss).collect()).unwrap_or_default()
     }
 
-    /// What a worker did during the last seconds; since it joined, if that is all that is known.
+    /// Returns how a worker spent the last few seconds, or its totals since joining if there is only one snapshot.
     pub fn recent(&self, worker: u64) -> Shares {
         let spent = self.spent.get(&worker);
         let (first, last) = (spent.and_then(VecDeque::front), spent.and_then(VecDeque::back));

@@ -1,5 +1,6 @@
-//! Asking the cluster twice a second, reading keys, drawing again. A coordinator that goes away is asked
-//! again until it is back; what was known of it stays on the screen meanwhile.
+//! The event loop of `sheaf top`: polls the cluster twice a second, handles key presses and redraws.
+//!
+//! If the coordinator becomes unreachable, the loop keeps reconnecting and the last snapshot stays on the screen.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -16,45 +17,45 @@ use super::view::draw;
 use crate::embedded::Client;
 use crate::failure::Failure;
 
-/// Time between two looks at the cluster.
+/// Interval between two snapshots of the cluster.
 const EVERY: Duration = Duration::from_millis(500);
 
-/// An answer that takes longer counts as none.
+/// Timeout for connecting to the coordinator and for fetching a snapshot.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connects to the cluster, again and again if it has to.
+/// Opens a connection to the cluster. It is called again after every connection failure.
 pub type Connect = Box<dyn Fn() -> Pin<Box<dyn Future<Output = Result<Client, Failure>> + Send>> + Send + Sync>;
 
-/// What the asker is told.
+/// A request from the UI to the poller.
 enum Ask {
-    /// Whose log lines are wanted.
+    /// Selects the job whose log is fetched.
     Select(Option<String>),
-    /// An order to carry out.
+    /// Sends a user's command to the coordinator.
     Order(Order),
 }
 
-/// What the asker tells.
+/// An update from the poller to the UI.
 enum Heard {
     Snapshot(Box<Snapshot>),
     Away(String),
     Done(String),
 }
 
-/// Shows the cluster until the user leaves.
+/// Runs the dashboard until the user quits.
 pub async fn live(address: String, connect: Connect) -> Result<(), Failure> {
-    // The first connection fails as other commands do, before the screen is taken over.
+    // Connect before taking over the terminal, so that a failure is reported as in any other command.
     let client = connect().await?;
-    let mut terminal = ratatui::try_init().map_err(|e| Failure::new(Exit::Failed, format!("set up the terminal: {e}")))?;
+    let mut terminal = ratatui::try_init().map_err(|e| Failure::new(Exit::Failed, format!("failed to initialize the terminal: {e}")))?;
     let (asks, asked) = mpsc::channel(16);
     let (heard, hearing) = mpsc::channel(16);
     let asker = tokio::spawn(Asker { address, connect, client: Some(client), selected: None, heard }.run(asked));
     let shown = show(&mut terminal, keys(), asks, hearing).await;
     asker.abort();
     let restored = ratatui::try_restore();
-    shown.and(restored).map_err(|e| Failure::new(Exit::Failed, format!("draw on the terminal: {e}")))
+    shown.and(restored).map_err(|e| Failure::new(Exit::Failed, format!("failed to draw to the terminal: {e}")))
 }
 
-/// Keys and changes of size, from a thread of their own that ends with the receiver.
+/// Spawns a thread that forwards key and resize events. The thread exits when the receiver is dropped.
 fn keys() -> mpsc::Receiver<std::io::Result<Event>> {
     let (send, receive) = mpsc::channel(64);
     std::thread::spawn(move || {
@@ -91,14 +92,15 @@ async fn show(
                         Some(order) => {
                             let sent = asks.try_send(Ask::Order(order));
                             if sent.is_err() {
-                                // A full queue means that nobody answers: the order would come too late.
-                                screen.message = "the coordinator is away; nothing was done".to_owned();
+                                // A full queue means that the coordinator is not responding, so the command would
+                                // arrive too late.
+                                screen.message = "the coordinator is unreachable; the command was not sent".to_owned();
                             }
                         }
                         None => {}
                     }
                     if screen.job != before {
-                        // The next selection asks again.
+                        // If the queue is full, the next change of selection sends a new request.
                         let _ = asks.try_send(Ask::Select(screen.job.clone()));
                     }
                 }
@@ -109,7 +111,7 @@ async fn show(
             heard = hearing.recv() => match heard {
                 Some(Heard::Snapshot(new)) => {
                     if screen.away {
-                        screen.message = "the coordinator is back".to_owned();
+                        screen.message = "reconnected to the coordinator".to_owned();
                     }
                     screen.away = false;
                     screen.history.add(&new);
@@ -126,7 +128,7 @@ async fn show(
     }
 }
 
-/// Talks to the cluster, apart from the screen so that keys are heard while it waits.
+/// Talks to the cluster in a separate task, so that the UI stays responsive during a request.
 struct Asker {
     address: String,
     connect: Connect,
@@ -170,7 +172,7 @@ impl Asker {
             Ok(Ok(snapshot)) => Heard::Snapshot(Box::new(snapshot)),
             Ok(Err(status)) => {
                 self.client = None;
-                Heard::Away(format!("the coordinator does not answer: {}", status.message()))
+                Heard::Away(format!("the coordinator is not responding: {}", status.message()))
             }
             Err(_) => {
                 self.client = None;
@@ -180,7 +182,7 @@ impl Asker {
     }
 
     async fn obey(&mut self, order: Order) -> Heard {
-        let Some(client) = &mut self.client else { return Heard::Done("the coordinator is away; nothing was done".to_owned()) };
+        let Some(client) = &mut self.client else { return Heard::Done("the coordinator is unreachable; the command was not sent".to_owned()) };
         let (done, result) = match order {
             Order::Cancel(job) => {
                 let result = client.cancel_job(v1::CancelJobRequest { job: job.clone() }).await.map(drop);
@@ -197,5 +199,5 @@ impl Asker {
 }
 
 fn late() -> String {
-    format!("no answer from the coordinator within {} s", ANSWER_TIMEOUT.as_secs())
+    format!("no response from the coordinator within {} s", ANSWER_TIMEOUT.as_secs())
 }

@@ -1,14 +1,16 @@
-//! `sheaf top`: a cluster on one screen, live. What is seen is a pure function of a [`Snapshot`] and a
-//! [`Screen`]; keys change the screen and give orders; only [`live`] talks to the cluster and the terminal.
+//! `sheaf top`: a live terminal dashboard of a cluster, built with `ratatui`.
 //!
-//! | file | what it does |
+//! The display is a pure function of a [`ClusterSnapshot`] and a [`ScreenState`]. Key presses change the screen state
+//! and may produce commands. Only the event loop talks to the cluster and the terminal.
+//!
+//! | File | Purpose |
 //! |---|---|
-//! | `snapshot.rs` | what is known of the cluster at one moment |
-//! | `history.rs` | losses and workers' time, gathered from snapshot to snapshot |
-//! | `screen.rs` | what is selected and asked; what keys do |
-//! | `view.rs`, `tables.rs` | drawing |
-//! | `queries.rs` | questions in SQL, and the stages of queries |
-//! | `live.rs` | asking, reading keys, drawing again |
+//! | `snapshot.rs` | The state of the cluster at one moment |
+//! | `history.rs` | Losses and worker timings, accumulated across snapshots |
+//! | `screen.rs` | Selection, dialogs and key bindings |
+//! | `view.rs`, `tables.rs` | Drawing |
+//! | `queries.rs` | Ad-hoc SQL queries and query stages |
+//! | `event_loop.rs` | Polling the cluster, reading keys and redrawing |
 
 mod history;
 mod live;

@@ -1,4 +1,6 @@
-//! What runs in SQL, on the screen: a question is a row among the jobs, and each query shows its stages below them.
+//! SQL queries in `sheaf top`.
+//!
+//! Each ad-hoc query is a row in the jobs table. The stages of all queries are listed in a separate table below it.
 
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
@@ -9,7 +11,7 @@ use super::snapshot::{JobRow, Snapshot};
 use super::tables::{fit, stage_line};
 use crate::render::queries::{one_line, question_json, stages_json, took, who};
 
-/// A question as it stands among the jobs.
+/// Converts an ad-hoc query to a row of the jobs table.
 pub fn row(question: &v1::QuestionSummary) -> JobRow {
     JobRow {
         job: question.question.clone(),
@@ -24,7 +26,9 @@ pub fn row(question: &v1::QuestionSummary) -> JobRow {
     }
 }
 
-/// A title and the stages of each query, the selected one first. Where there is no `room` for all, only stages that run.
+/// Returns a title line and the stages of each query, with the selected query first.
+///
+/// If `max_lines` is too small for every stage, only running stages are included.
 pub fn lines(snapshot: &Snapshot, selected: Option<&str>, width: usize, room: usize) -> Vec<Line<'static>> {
     let all = snapshot.query_lines() <= room;
     let mut rows = snapshot.rows();
@@ -36,7 +40,7 @@ pub fn lines(snapshot: &Snapshot, selected: Option<&str>, width: usize, room: us
                 format!("{} by {}, {}: {}", row.job, row.name, took(question, snapshot.now_ms), one_line(&question.sql))
             }
             None if row.stages.is_empty() => continue,
-            None => format!("{} prepare of {}", row.job, row.name),
+            None => format!("{} prepare query of {}", row.job, row.name),
         };
         lines.push(Line::styled(fit(&title, width, false), Style::new().add_modifier(Modifier::BOLD)));
         for stage in row.stages.iter().filter(|stage| all || stage.state == "running") {
@@ -47,12 +51,12 @@ pub fn lines(snapshot: &Snapshot, selected: Option<&str>, width: usize, room: us
     lines
 }
 
-/// Writes questions as `sheaf jobs` does.
+/// Serializes ad-hoc queries in the JSON format of `sheaf jobs`.
 pub fn write_questions<S: Serializer>(questions: &[v1::QuestionSummary], to: S) -> Result<S::Ok, S::Error> {
     to.collect_seq(questions.iter().map(question_json))
 }
 
-/// Writes stages as `sheaf jobs` does.
+/// Serializes query stages in the JSON format of `sheaf jobs`.
 pub fn write_stages<S: Serializer>(stages: &[v1::QueryStage], to: S) -> Result<S::Ok, S::Error> {
     stages_json(stages).serialize(to)
 }

@@ -1,24 +1,24 @@
-//! What is selected and what is asked, and what keys do about it.
+//! The UI state of `sheaf top` (focus, selection and dialogs) and its key bindings.
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::history::History;
 use super::snapshot::{JobRow, Snapshot, WorkerRow};
 
-/// Which table has the keys.
+/// The table that has the keyboard focus.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Pane {
-    /// Jobs.
+    /// The jobs table.
     #[default]
     Jobs,
-    /// Workers.
+    /// The workers table.
     Workers,
 }
 
-/// What a key asks for beyond the screen.
+/// An action that the user requested with a key and that the event loop must carry out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Order {
-    /// Leave.
+    /// Quit the dashboard.
     Quit,
     /// Cancel a job.
     Cancel(String),
@@ -26,51 +26,51 @@ pub enum Order {
     Drain(u64),
 }
 
-/// What stands over the tables.
+/// The dialog that is shown on top of the tables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Dialog {
-    /// Nothing.
+    /// No dialog is open.
     #[default]
     None,
-    /// The keys.
+    /// The list of key bindings.
     Help,
-    /// A question before an order is given.
+    /// A command that awaits confirmation, and the prompt to show.
     Confirm(Order, String),
 }
 
-/// The state of the screen, beside the cluster's.
+/// The UI state of the dashboard.
 #[derive(Debug, Clone, Default)]
 pub struct Screen {
-    /// Which table has the keys.
+    /// The table that has the keyboard focus.
     pub pane: Pane,
-    /// Id of the selected job; the first one if there is none of this id.
+    /// The ID of the selected job. The first job is selected if no job has this ID.
     pub job: Option<String>,
-    /// Number of the selected worker; the first one if there is none of this number.
+    /// The number of the selected worker. The first worker is selected if no worker has this number.
     pub worker: Option<u64>,
-    /// What stands over the tables.
+    /// The dialog that is shown on top of the tables.
     pub dialog: Dialog,
-    /// What the last order came to, or that the coordinator is away.
+    /// The status line: the outcome of the last command, or a connection error.
     pub message: String,
-    /// Whether the coordinator is away.
+    /// Whether the coordinator is unreachable.
     pub away: bool,
-    /// Gathered from earlier snapshots.
+    /// Values accumulated from earlier snapshots.
     pub history: History,
 }
 
 impl Screen {
-    /// Place of the selected job.
+    /// Returns the row index of the selected job.
     pub fn job_at(&self, snapshot: &Snapshot) -> usize {
         let at = |id: &String| snapshot.rows().iter().position(|job| job.job == *id);
         self.job.as_ref().and_then(at).unwrap_or(0)
     }
 
-    /// Place of the selected worker.
+    /// Returns the row index of the selected worker.
     pub fn worker_at(&self, snapshot: &Snapshot) -> usize {
         let at = |number: u64| snapshot.workers.iter().position(|worker| worker.worker == number);
         self.worker.and_then(at).unwrap_or(0)
     }
 
-    /// The selected job or question.
+    /// Returns the selected job or ad-hoc query.
     pub fn selected(&self, snapshot: &Snapshot) -> Option<JobRow> {
         snapshot.rows().into_iter().nth(self.job_at(snapshot))
     }
@@ -79,7 +79,7 @@ impl Screen {
         snapshot.workers.get(self.worker_at(snapshot))
     }
 
-    /// Takes a key; gives the order that it means, if it means one.
+    /// Handles a key press and returns the command that it triggers, if any.
     pub fn key(&mut self, key: KeyEvent, snapshot: &Snapshot) -> Option<Order> {
         if key.modifiers.contains(KeyModifiers::CONTROL) {
             return matches!(key.code, KeyCode::Char('c' | 'd')).then_some(Order::Quit);
@@ -107,6 +107,7 @@ impl Screen {
         None
     }
 
+    /// Moves the selection in the focused table. `to` maps the current and the last row index to the new index.
     fn step(&mut self, snapshot: &Snapshot, to: impl Fn(usize, usize) -> usize) {
         match self.pane {
             Pane::Jobs => {
@@ -123,11 +124,11 @@ impl Screen {
     fn ask_cancel(&mut self, snapshot: &Snapshot) {
         match self.selected(snapshot) {
             Some(job) if matches!(job.state.as_str(), "queued" | "running") => {
-                let what = if snapshot.question(&job.job).is_some() { "the question of" } else { "job" };
+                let what = if snapshot.question(&job.job).is_some() { "the query by" } else { "job" };
                 let question = format!("Cancel {what} {} ({})?", job.name, job.job);
                 self.dialog = Dialog::Confirm(Order::Cancel(job.job.clone()), question);
             }
-            Some(job) => self.message = format!("job {} has {} already", job.name, job.state),
+            Some(job) => self.message = format!("job {} has already finished ({})", job.name, job.state),
             None => self.message = "there is no job to cancel".to_owned(),
         }
     }
@@ -135,10 +136,10 @@ impl Screen {
     fn ask_drain(&mut self, snapshot: &Snapshot) {
         match self.selected_worker(snapshot) {
             Some(worker) if worker.state != "draining" => {
-                let question = format!("Drain worker {} {}? It finishes what it owes and leaves.", worker.worker, worker.name);
+                let question = format!("Drain worker {} {}? It will finish its assigned work and leave the cluster.", worker.worker, worker.name);
                 self.dialog = Dialog::Confirm(Order::Drain(worker.worker), question);
             }
-            Some(worker) => self.message = format!("worker {} is draining already", worker.worker),
+            Some(worker) => self.message = format!("worker {} is already draining", worker.worker),
             None => self.message = "there is no worker to drain".to_owned(),
         }
     }

@@ -1,4 +1,4 @@
-//! What is known of a cluster at one moment.
+//! A point-in-time snapshot of a cluster's jobs, queries and workers, fetched from the coordinator.
 
 use serde::Serialize;
 use sheaf_proto::v1;
@@ -6,144 +6,144 @@ use sheaf_proto::v1;
 use super::queries;
 use crate::embedded::Client;
 
-/// Jobs that are asked for: those that have not ended come first, then the newest.
+/// Maximum number of jobs to request. Unfinished jobs come first, then the newest.
 const JOBS: u32 = 200;
 
-/// Jobs that have ended and are still shown.
+/// Maximum number of finished jobs that are shown.
 const ENDED: usize = 20;
 
-/// Log lines of the selected job.
+/// Number of log lines that are fetched for the selected job.
 const LINES: u32 = 100;
 
-/// The whole cluster. Also what `sheaf top --once -o json` prints.
+/// The state of a cluster at one moment. `sheaf top --once -o json` prints it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Snapshot {
-    /// Where the coordinator listens.
+    /// The coordinator's address.
     pub address: String,
-    /// Its version.
+    /// The coordinator's version.
     pub version: String,
-    /// Its term.
+    /// The coordinator's Raft term.
     pub term: u64,
-    /// Where models and job areas are.
+    /// The location of the store, which holds models and job files.
     pub store: String,
-    /// Jobs, those that run first.
+    /// The jobs, with running jobs first.
     pub jobs: Vec<JobRow>,
-    /// Jobs that wait for their turn.
+    /// The number of queued jobs.
     pub queued_jobs: u64,
-    /// Jobs that run.
+    /// The number of running jobs.
     pub running_jobs: u64,
-    /// Workers by number.
+    /// The workers, ordered by number.
     pub workers: Vec<WorkerRow>,
-    /// Newest log lines of one job.
+    /// The latest log lines of the selected job.
     pub log: Vec<LogRow>,
-    /// Questions in SQL that run, newest first.
+    /// The running ad-hoc queries, newest first.
     #[serde(serialize_with = "queries::write_questions")]
     pub questions: Vec<v1::QuestionSummary>,
-    /// When it was taken.
+    /// The time of the snapshot, in milliseconds since the Unix epoch.
     #[serde(skip)]
     pub now_ms: u64,
 }
 
 impl Snapshot {
-    /// What can be selected: jobs, and after those that run the questions.
+    /// Returns the rows of the jobs table: running jobs, then ad-hoc queries, then the other jobs.
     pub fn rows(&self) -> Vec<JobRow> {
         let (running, rest) = self.jobs.split_at(self.jobs.iter().take_while(|job| job.state == "running").count());
         running.iter().cloned().chain(self.questions.iter().map(queries::row)).chain(rest.iter().cloned()).collect()
     }
 
-    /// The question of this id.
+    /// Returns the ad-hoc query with this ID.
     pub fn question(&self, id: &str) -> Option<&v1::QuestionSummary> {
         self.questions.iter().find(|question| question.question == id)
     }
 
-    /// Lines that all queries take with their stages.
+    /// Returns the number of lines that are needed to show every query with all of its stages.
     pub fn query_lines(&self) -> usize {
         let of_jobs = self.jobs.iter().map(|job| job.stages.len()).filter(|stages| *stages > 0);
         of_jobs.chain(self.questions.iter().map(|question| question.stages.len())).map(|stages| stages + 1).sum()
     }
 }
 
-/// One job.
+/// A row of the jobs table.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct JobRow {
-    /// Id.
+    /// The job's ID.
     pub job: String,
-    /// Name.
+    /// The job's name.
     pub name: String,
-    /// Whose share it counts against.
+    /// The namespace whose share of the cluster the job counts against.
     pub namespace: String,
-    /// Those of a higher one come first within their namespace.
+    /// Within a namespace, jobs with a higher priority run first.
     pub priority: i32,
-    /// queued, running, succeeded, failed or cancelled.
+    /// `queued`, `running`, `succeeded`, `failed` or `cancelled`.
     pub state: String,
-    /// The open phase.
+    /// The current phase.
     pub phase: String,
-    /// Shards of the current step that are in.
+    /// The number of completed shards in the current step.
     pub done: u64,
-    /// Shards of the current step.
+    /// The total number of shards in the current step.
     pub total: u64,
-    /// Rows per second over the phase.
+    /// The average throughput of the current phase.
     pub rows_per_second: f64,
-    /// Steps done.
+    /// The number of completed training steps.
     pub step: Option<u64>,
-    /// Loss after the last one.
+    /// The loss after the last step.
     pub loss: Option<f64>,
-    /// Why it waits, or what went wrong.
+    /// The reason why the job is waiting, or its error.
     pub note: String,
-    /// Of the query that it runs now.
+    /// The stages of the job's running query.
     #[serde(serialize_with = "queries::write_stages")]
     pub stages: Vec<v1::QueryStage>,
 }
 
-/// One worker.
+/// A row of the workers table.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct WorkerRow {
-    /// Number.
+    /// The worker's number.
     pub worker: u64,
-    /// What people call it.
+    /// The worker's display name.
     pub name: String,
-    /// preparing, ready or draining.
+    /// `preparing`, `ready` or `draining`.
     pub state: String,
-    /// Compute threads.
+    /// The number of compute threads.
     pub threads: u32,
-    /// Budget for cached shards.
+    /// The memory budget for cached shards.
     pub memory_bytes: u64,
-    /// Encoded shards in memory.
+    /// The size of the encoded shards in memory.
     pub cache_bytes: u64,
-    /// Encoded shards on disk.
+    /// The size of the encoded shards that were spilled to disk.
     pub spilled_bytes: u64,
-    /// Shards that it owes now.
+    /// The number of assigned shards that are still outstanding.
     pub owed_shards: u64,
-    /// Tasks of queries that it runs now.
+    /// The number of running query tasks.
     pub query_tasks: u32,
-    /// Rows per second over the last seconds.
+    /// The throughput over the last few seconds.
     pub rows_per_second: f64,
-    /// Since it joined.
+    /// The time per activity since the worker joined.
     pub spent: Shares,
-    /// Why it was last set aside, if it was.
+    /// The reason why the worker was last excluded from scheduling, or an empty string.
     pub trouble: String,
 }
 
-/// Where a worker's time went, ns.
+/// The time that a worker spent on each activity, in nanoseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Shares {
-    /// Reading and encoding.
+    /// Reading and encoding shards.
     pub read_ns: u64,
-    /// Partials.
+    /// Computing partial results.
     pub compute_ns: u64,
-    /// Merging.
+    /// Merging partial results.
     pub merge_ns: u64,
     /// Waiting within steps.
     pub wait_ns: u64,
 }
 
 impl Shares {
-    /// In the order read, compute, merge, wait.
+    /// Returns the times in the order read, compute, merge, wait.
     pub fn parts(&self) -> [u64; 4] {
         [self.read_ns, self.compute_ns, self.merge_ns, self.wait_ns]
     }
 
-    /// What came after `earlier`.
+    /// Returns the time spent since `earlier`.
     pub fn since(&self, earlier: &Self) -> Self {
         Self {
             read_ns: self.read_ns.saturating_sub(earlier.read_ns),
@@ -157,17 +157,17 @@ impl Shares {
 /// A line of a job's log.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct LogRow {
-    /// Milliseconds since 1970 UTC.
+    /// Milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// debug, info, warn or error.
+    /// `debug`, `info`, `warn` or `error`.
     pub level: String,
-    /// Phase.
+    /// The phase in which the line was logged.
     pub phase: String,
-    /// What happened.
+    /// The message.
     pub text: String,
 }
 
-/// Asks a cluster how it is. `selected`: the job whose log lines are wanted; without one, that of the first job.
+/// Fetches a snapshot of the cluster, with the log of the `selected` job or else of the first job.
 pub async fn take(client: &mut Client, address: &str, selected: Option<&str>) -> Result<Snapshot, tonic::Status> {
     let cluster = client.get_cluster(v1::GetClusterRequest {}).await?.into_inner();
     let listed = client.list_jobs(v1::ListJobsRequest { limit: JOBS, ..Default::default() }).await?.into_inner();
@@ -204,7 +204,7 @@ async fn lines(client: &mut Client, job: &str) -> Result<Vec<LogRow>, tonic::Sta
     Ok(rows)
 }
 
-/// Running jobs first, then queued ones, then a few that have ended, each newest first.
+/// Orders jobs as running, queued and finished, each newest first, and limits the number of finished jobs.
 fn job_rows(jobs: Vec<v1::JobSummary>) -> Vec<JobRow> {
     let rank = |state: &str| match state {
         "running" => 0,

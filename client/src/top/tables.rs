@@ -1,4 +1,4 @@
-//! Rows of the screen's tables as text that fits: columns give way in a fixed order when it gets narrow.
+//! Row formatting for the tables of `sheaf top`. Columns are hidden in a fixed order as the terminal narrows.
 
 use ratatui::style::{Color, Style};
 use ratatui::text::{Line, Span};
@@ -9,18 +9,19 @@ use super::snapshot::{JobRow, LogRow, Shares, WorkerRow};
 use crate::render::queries::stage_cells;
 use crate::render::{Look, format, plot};
 
-/// What the bars of workers mean.
+/// The legend of the workers' activity bars.
 pub const LEGEND: &str = "▒ read  █ compute  ▓ merge  ░ wait";
 
-/// How parts of a worker's time are drawn, in the order of [`Shares::parts`].
+/// The symbol and color of each activity, in the order of [`ActivityTimes::to_array`].
 const PARTS: [(&str, Color); 4] = [("▒", Color::Yellow), ("█", Color::Green), ("▓", Color::Cyan), ("░", Color::DarkGray)];
 
-/// A column: its heading, its width (0: what is left), numbers to the right, and the width of the table from
-/// which on it is shown.
+/// The layout of a table column.
 struct Column {
     heading: &'static str,
+    /// The width in characters. A column of width 0 takes the remaining space.
     width: usize,
     right: bool,
+    /// The column is hidden in tables that are narrower than this.
     from: usize,
 }
 
@@ -41,14 +42,14 @@ const JOBS: [Column; 10] = [
     column("", 0, false, 0),
 ];
 
-/// Place of the first column with numbers of a job.
+/// The index of the first progress column in the jobs table.
 const DONE: usize = 3;
 
 const WORKERS: [Column; 9] = [
     column("worker", 6, true, 0),
     column("name", 12, false, 76),
     column("state", 9, false, 0),
-    column("owes", 5, true, 48),
+    column("tasks", 5, true, 48),
     column("threads", 7, true, 100),
     column("cache", 5, true, 54),
     column("spilled", 7, true, 62),
@@ -56,18 +57,18 @@ const WORKERS: [Column; 9] = [
     column("time", 0, false, 0),
 ];
 
-/// In the order of [`stage_cells`].
+/// The columns of the stages table, in the order of [`stage_cells`].
 const STAGES: [Column; 7] = [
     column("stage", 5, true, 0),
     column("state", 7, false, 100),
     column("tasks", 7, true, 0),
     column("rows", 6, true, 0),
-    column("rows a task", 20, true, 110),
-    column("seconds a task", 14, true, 60),
-    column("does", 0, false, 0),
+    column("rows/task", 20, true, 110),
+    column("seconds/task", 14, true, 60),
+    column("operators", 0, false, 0),
 ];
 
-/// Columns that a table of a width has, with their widths and places.
+/// Returns the index, actual width and layout of each column that is visible in a table of the given width.
 fn columns(all: &[Column], width: usize) -> Vec<(usize, usize, &Column)> {
     let shown: Vec<(usize, &Column)> = all.iter().enumerate().filter(|(_, column)| column.from <= width).collect();
     let fixed: usize = shown.iter().map(|(_, column)| column.width).sum::<usize>() + shown.len().saturating_sub(1);
@@ -75,7 +76,7 @@ fn columns(all: &[Column], width: usize) -> Vec<(usize, usize, &Column)> {
     shown.into_iter().map(|(at, column)| (at, if column.width == 0 { rest } else { column.width }, column)).collect()
 }
 
-/// Text cut or filled to a width.
+/// Truncates or pads `text` to exactly `width` characters.
 pub fn fit(text: &str, width: usize, right: bool) -> String {
     let length = text.chars().count();
     if length > width {
@@ -86,7 +87,7 @@ pub fn fit(text: &str, width: usize, right: bool) -> String {
     if right { format!("{text:>width$}") } else { format!("{text:<width$}") }
 }
 
-/// `999`, `12.3k`, `4.8M`, `1.2G`.
+/// Formats a number compactly: `999`, `12.3k`, `4.8M`, `1.2G`.
 pub fn short(n: f64) -> String {
     match n {
         n if !n.is_finite() || n < 0.0 => "-".to_owned(),
@@ -97,7 +98,7 @@ pub fn short(n: f64) -> String {
     }
 }
 
-/// A size in few columns: `999`, `600M`, `2.0G`.
+/// Formats a size compactly: `999`, `600M`, `2.0G`.
 pub fn short_bytes(n: u64) -> String {
     const UNITS: [&str; 6] = ["", "K", "M", "G", "T", "P"];
     let (mut value, mut unit) = (n as f64, 0);
@@ -108,26 +109,26 @@ pub fn short_bytes(n: u64) -> String {
     if unit == 0 || value >= 9.95 { format!("{value:.0}{}", UNITS[unit]) } else { format!("{value:.1}{}", UNITS[unit]) }
 }
 
-/// The heading of the jobs.
+/// Returns the header of the jobs table.
 pub fn job_heading(width: usize) -> String {
     heading(&JOBS, width)
 }
 
-/// The heading of the workers.
+/// Returns the header of the workers table.
 pub fn worker_heading(width: usize) -> String {
     heading(&WORKERS, width)
 }
 
-/// The heading of the stages of queries.
+/// Returns the header of the stages table.
 pub fn stage_heading(width: usize) -> String {
     heading(&STAGES, width)
 }
 
-/// One stage of a query.
+/// Formats a row of the stages table.
 pub fn stage_line(stage: &v1::QueryStage, width: usize) -> String {
     let cells = stage_cells(stage, |rows| short(rows as f64));
     let cell = |(at, width, column): (usize, usize, &Column)| match cells[at].chars().count().saturating_sub(width) {
-        // Joins and groups stand at the end of what a stage does, so its beginning gives way.
+        // Truncate the list of operators at its start, because joins and aggregations come last.
         over @ 1.. if column.width == 0 => format!("…{}", cells[at].chars().skip(over + 1).collect::<String>()),
         _ => fit(&cells[at], width, column.right),
     };
@@ -140,13 +141,13 @@ fn heading(all: &[Column], width: usize) -> String {
     cells.join(" ")
 }
 
-/// One job.
+/// Formats a row of the jobs table.
 pub fn job_line(job: &JobRow, screen: &Screen, width: usize) -> Line<'static> {
     let mut spans = Vec::new();
     let (mut left, speaks) = (width, job.state != "running" && !job.note.is_empty());
     for (at, width, column) in columns(&JOBS, width) {
         if at == DONE && speaks {
-            // There are no numbers to show: why it waits, or what went wrong, has their room.
+            // A job that is not running has no progress, so its wait reason or error fills the rest of the row.
             spans.push(Span::raw(fit(&job.note, left, false)));
             return Line::from(spans).style(Style::new().fg(job_color(job)));
         }
@@ -180,7 +181,7 @@ fn job_color(job: &JobRow) -> Color {
     }
 }
 
-/// The bar of the current step.
+/// Returns the progress bar of the current step.
 fn done(job: &JobRow, width: usize) -> String {
     match job.total {
         0 => String::new(),
@@ -192,7 +193,7 @@ fn rate(rows_per_second: f64) -> String {
     if rows_per_second > 0.0 { short(rows_per_second) } else { String::new() }
 }
 
-/// Why it waits or what went wrong; else how the loss went.
+/// Returns the job's wait reason or error, or else a sparkline of its loss.
 fn note(job: &JobRow, screen: &Screen, width: usize) -> String {
     match job.note.is_empty() {
         true => plot::curve(&screen.history.losses(&job.job), width, &Look::terminal(80)),
@@ -200,7 +201,7 @@ fn note(job: &JobRow, screen: &Screen, width: usize) -> String {
     }
 }
 
-/// One worker.
+/// Formats a row of the workers table.
 pub fn worker_line(worker: &WorkerRow, screen: &Screen, width: usize) -> Line<'static> {
     let mut spans = Vec::new();
     let columns = columns(&WORKERS, width);
@@ -228,13 +229,13 @@ pub fn worker_line(worker: &WorkerRow, screen: &Screen, width: usize) -> Line<'s
 fn state(worker: &WorkerRow) -> &str {
     match worker.state.as_str() {
         "ready" if worker.owed_shards > 0 || worker.query_tasks > 0 => "busy",
-        "ready" if !worker.trouble.is_empty() => "set aside",
+        "ready" if !worker.trouble.is_empty() => "excluded",
         "ready" | "" => "idle",
         other => other,
     }
 }
 
-/// A bar of what a worker did; nothing if it did nothing.
+/// Returns a stacked bar of a worker's activities, which is empty if no time was recorded.
 pub fn shares(shares: &Shares, width: usize) -> Vec<Span<'static>> {
     let parts = shares.parts();
     let (all, mut sum, mut drawn) = (parts.iter().sum::<u64>(), 0, 0);
@@ -248,11 +249,11 @@ pub fn shares(shares: &Shares, width: usize) -> Vec<Span<'static>> {
     spans
 }
 
-/// One log line.
+/// Formats a log line.
 pub fn log_line(line: &LogRow, width: usize) -> Line<'static> {
     let time = chrono::DateTime::from_timestamp_millis(line.time_ms as i64).map(|t| t.format("%H:%M:%S").to_string());
     let time = time.unwrap_or_else(|| "--:--:--".to_owned());
-    // One line each, whatever a message holds.
+    // Replace control characters, so that every message takes exactly one line.
     let words: String = line.text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     let text = match width {
         0..56 => format!("{time} {words}"),

@@ -1,4 +1,4 @@
-//! The screen drawn at fixed sizes, and what keys do.
+//! Tests of the `sheaf top` display at fixed terminal sizes, and of its key bindings.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use ratatui::Terminal;
@@ -128,10 +128,10 @@ fn orders_are_given_after_a_yes_only() {
     assert_eq!(screen.dialog, Dialog::None);
     press(&mut screen, &snapshot, KeyCode::Char('c'));
     assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('y')), Some(Order::Cancel("01KM3F0000A".into())));
-    // A job that has ended is not asked about.
+    // A finished job cannot be cancelled, so no dialog opens.
     press(&mut screen, &snapshot, KeyCode::End);
     assert_eq!(press(&mut screen, &snapshot, KeyCode::Char('c')), None);
-    assert!(screen.dialog == Dialog::None && screen.message.contains("failed already"), "{}", screen.message);
+    assert!(screen.dialog == Dialog::None && screen.message.contains("already finished (failed)"), "{}", screen.message);
     press(&mut screen, &snapshot, KeyCode::Tab);
     press(&mut screen, &snapshot, KeyCode::Down);
     press(&mut screen, &snapshot, KeyCode::Char('d'));
@@ -198,7 +198,7 @@ fn a_question_shows_what_runs_of_it_and_can_be_cancelled() {
 #[test]
 fn a_worker_that_was_set_aside_is_not_called_idle() {
     let mut snapshot = snapshot();
-    snapshot.workers[0].trouble = "worker 1 is set aside: no room".into();
+    snapshot.workers[0].trouble = "worker 1 is excluded: no space left on device".into();
     let text = drawn(80, 24, &snapshot, &Screen::default());
-    assert!(text.contains("node-1       set aside") && !text.contains("idle"), "{text}");
+    assert!(text.contains("node-1       excluded") && !text.contains("idle"), "{text}");
 }

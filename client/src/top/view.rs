@@ -1,4 +1,4 @@
-//! Drawing the screen: nothing here asks, waits or keeps anything.
+//! Draws the `sheaf top` dashboard. Drawing performs no I/O with the cluster and keeps no state.
 
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -11,22 +11,22 @@ use super::screen::{Dialog, Pane, Screen};
 use super::snapshot::Snapshot;
 use super::tables::{LEGEND, fit, job_heading, job_line, log_line, short_bytes, stage_heading, worker_heading, worker_line};
 
-/// Below this height tables have a line above them instead of a frame around them.
+/// Minimum terminal height for full borders. In a shorter terminal, tables have only a top border.
 const FRAMES_FROM: u16 = 20;
 
-/// What the keys do.
+/// The key bindings in the help dialog.
 const HELP: [(&str, &str); 8] = [
     ("↑ ↓", "select"),
     ("home end", "first, last"),
     ("tab ← →", "jobs, workers"),
-    ("c", "cancel job or question"),
+    ("c", "cancel job or query"),
     ("d", "drain the worker"),
-    ("y", "yes; any other key: no"),
-    ("?", "these keys"),
-    ("q esc", "leave"),
+    ("y", "confirm; other keys: no"),
+    ("?", "show this help"),
+    ("q esc", "quit"),
 ];
 
-/// Draws everything.
+/// Draws the whole dashboard.
 pub fn draw(frame: &mut Frame, snapshot: &Snapshot, screen: &Screen) {
     let (jobs, queries, workers) = heights(frame.area().height, snapshot);
     let areas = Layout::vertical([
@@ -51,8 +51,9 @@ pub fn draw(frame: &mut Frame, snapshot: &Snapshot, screen: &Screen) {
     }
 }
 
-/// Heights of the jobs, queries and workers with what is around them: as many as there are, at most so many shares of the
-/// screen.
+/// Returns the heights of the jobs, queries and workers panes, including borders and headers.
+///
+/// Each pane is as tall as its rows require, up to a fixed fraction of the screen.
 fn heights(height: u16, snapshot: &Snapshot) -> (u16, u16, u16) {
     let room = height.saturating_sub(2);
     let around = if height < FRAMES_FROM { 2 } else { 3 };
@@ -62,7 +63,7 @@ fn heights(height: u16, snapshot: &Snapshot) -> (u16, u16, u16) {
     let workers = wanted(snapshot.workers.len().max(1)).min(room * 7 / 20).max(least);
     match snapshot.query_lines() {
         0 => (jobs, 0, workers),
-        // They take their room from the log.
+        // The queries pane takes its space from the log pane.
         lines => (jobs, wanted(lines).min(room.saturating_sub(jobs + workers)).min(room / 2), workers),
     }
 }
@@ -83,7 +84,7 @@ fn header(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Screen) {
         format!("version {}", snapshot.version),
         format!("store {}", snapshot.store),
     ];
-    // What does not fit is left out, the last first; that the coordinator is away is always said.
+    // Omit the fields that do not fit, giving priority to earlier ones. The connection state is always shown.
     let room = width.saturating_sub(if state.is_empty() { 0 } else { state.len() + 2 });
     let mut text = String::new();
     for part in parts {
@@ -103,7 +104,7 @@ fn header(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Screen) {
 
 fn jobs_table(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Screen) {
     let asked =
-        if snapshot.questions.is_empty() { String::new() } else { format!("· questions: {} ", snapshot.questions.len()) };
+        if snapshot.questions.is_empty() { String::new() } else { format!("· queries: {} ", snapshot.questions.len()) };
     let title = format!(" jobs: {} running, {} queued {asked}", snapshot.running_jobs, snapshot.queued_jobs);
     let inner = framed(frame, area, title, screen.pane == Pane::Jobs);
     let width = inner.width as usize;
@@ -112,7 +113,7 @@ fn jobs_table(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Scree
 }
 
 fn queries_table(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Screen) {
-    let inner = framed(frame, area, " queries (a task: min/median/max) ".to_owned(), false);
+    let inner = framed(frame, area, " queries (per task: min/median/max) ".to_owned(), false);
     let (width, room) = (inner.width as usize, (inner.height as usize).saturating_sub(1));
     let mut lines = vec![Line::styled(stage_heading(width), Style::new().fg(Color::DarkGray))];
     lines.extend(queries::lines(snapshot, screen.job.as_deref(), width, room));
@@ -125,12 +126,12 @@ fn workers_table(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Sc
     let inner = framed(frame, area, title, screen.pane == Pane::Workers);
     let width = inner.width as usize;
     let lines: Vec<Line> = snapshot.workers.iter().map(|worker| worker_line(worker, screen, width)).collect();
-    let nobody = "no workers: start some with `sheaf worker --join`";
+    let nobody = "no workers; start one with `sheaf worker --join`";
     rows(frame, inner, worker_heading(width), lines, screen.worker_at(snapshot), nobody);
 }
 
 fn log(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Screen) {
-    // A question has no log: the lines are then those of the first job.
+    // Ad-hoc queries have no log, so the first job's log is shown when one is selected.
     let job = snapshot.jobs.iter().find(|job| Some(&job.job) == screen.job.as_ref()).or(snapshot.jobs.first());
     let name = job.map_or_else(String::new, |job| format!(" of {}", job.name));
     let inner = framed(frame, area, format!(" log{name} "), false);
@@ -141,13 +142,13 @@ fn log(frame: &mut Frame, area: Rect, snapshot: &Snapshot, screen: &Screen) {
 }
 
 fn footer(frame: &mut Frame, area: Rect, screen: &Screen) {
-    let keys = "q leave  ? keys  c cancel  d drain";
+    let keys = "q quit  ? help  c cancel  d drain";
     let text = if screen.message.is_empty() { keys } else { &screen.message };
     let line = Line::styled(fit(text, area.width as usize, false), Style::new().fg(Color::DarkGray));
     frame.render_widget(Paragraph::new(line), area);
 }
 
-/// A frame with a title, or only a line on a low screen; what is inside.
+/// Draws a titled border, or only its top line in a short terminal, and returns the inner area.
 fn framed(frame: &mut Frame, area: Rect, title: String, active: bool) -> Rect {
     let borders = if frame.area().height < FRAMES_FROM { Borders::TOP } else { Borders::ALL };
     let style = if active { Style::new().fg(Color::Cyan) } else { Style::new().fg(Color::DarkGray) };
@@ -158,7 +159,7 @@ fn framed(frame: &mut Frame, area: Rect, title: String, active: bool) -> Rect {
     inner
 }
 
-/// A heading and as many rows as fit, so that the selected one is seen.
+/// Draws a header and as many rows as fit, scrolled so that the selected row is visible.
 fn rows(frame: &mut Frame, area: Rect, heading: String, lines: Vec<Line<'static>>, selected: usize, nothing: &'static str) {
     let mut shown = vec![Line::styled(heading, Style::new().fg(Color::DarkGray))];
     if lines.is_empty() {
@@ -175,15 +176,15 @@ fn rows(frame: &mut Frame, area: Rect, heading: String, lines: Vec<Line<'static>
 
 fn help(frame: &mut Frame) {
     let lines: Vec<Line> = HELP.iter().map(|(keys, what)| Line::raw(format!(" {keys:<9} {what}"))).collect();
-    dialog(frame, " keys ", 36, HELP.len() as u16 + 2, Paragraph::new(lines));
+    dialog(frame, " help ", 36, HELP.len() as u16 + 2, Paragraph::new(lines));
 }
 
 fn confirm(frame: &mut Frame, question: &str) {
     let lines = vec![Line::raw(question.to_owned()), Line::raw(""), Line::raw("y yes   any other key: no")];
-    dialog(frame, " sure? ", 60, 7, Paragraph::new(lines).wrap(Wrap { trim: true }));
+    dialog(frame, " confirm ", 60, 7, Paragraph::new(lines).wrap(Wrap { trim: true }));
 }
 
-/// A box in the middle, no larger than the screen.
+/// Draws a centered dialog that is no larger than the screen.
 fn dialog(frame: &mut Frame, title: &'static str, width: u16, height: u16, content: Paragraph) {
     let screen = frame.area();
     let (width, height) = (width.min(screen.width), height.min(screen.height));

@@ -1,4 +1,4 @@
-//! The metrics of queries, and the gauge of waiting work that autoscalers go by.
+//! Prometheus metrics for SQL queries, and the gauge of pending work that autoscalers use.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use sheaf_runtime::metrics::{By, Count, Exposition, Level, Ratios, Seconds, Span
 
 use crate::metrics::OUTCOMES;
 
-/// For whom a query runs.
+/// Values of the `kind` label: ad-hoc queries and the `prepare` queries of jobs.
 const KINDS: &[&str] = &["question", "prepare"];
 
-/// Where no task takes so long, their differences are noise.
+/// Skew is recorded only if the longest task takes at least this long. Differences between shorter tasks are noise.
 const SKEW_FROM_MS: u64 = 100;
 
-/// Counters of queries; cheap to clone.
+/// The query metrics. It is cheap to clone.
 #[derive(Clone)]
 pub struct Counts {
     running: By<Level>,
@@ -24,27 +24,28 @@ pub struct Counts {
     task_seconds: Seconds,
     skew: Ratios,
     waiting: Level,
-    /// The control engine's part of `waiting`; not shown by itself.
+    /// The part of `waiting` that comes from the scheduler state machine. It is not exported separately.
     waiting_of_jobs: Level,
 }
 
 impl Counts {
-    /// All at zero.
+    /// Registers the metrics.
     pub fn new(e: &mut Exposition) -> Self {
         Self {
-            running: e.levels("queries_running", "Queries in SQL that have not ended", "kind", KINDS),
-            ended: e.counts("queries_ended", "Queries that ended", "outcome", OUTCOMES),
-            rows: e.counts("query_rows", "Rows that the stages of ended queries gave", "kind", KINDS),
-            seconds: e.spans("query_seconds", "Time of a query from its start to its end"),
-            task_seconds: e.seconds("query_task_seconds", "Time of the finished tasks of ended queries"),
-            skew: e.ratios("query_stage_skew", "Time of a stage's longest task over that of its median task"),
+            running: e.levels("queries_running", "Number of running SQL queries", "kind", KINDS),
+            ended: e.counts("queries_ended", "Number of finished SQL queries", "outcome", OUTCOMES),
+            rows: e.counts("query_rows", "Rows produced by the stages of finished queries", "kind", KINDS),
+            seconds: e.spans("query_seconds", "Query duration from start to end"),
+            task_seconds: e.seconds("query_task_seconds", "Total duration of the completed tasks of finished queries"),
+            skew: e.ratios("query_stage_skew", "Ratio of the longest to the median task duration in a query stage"),
             waiting: e
-                .level("work_waiting", "Shards and query tasks that are ready and not done, and who waits for a first worker"),
+                .level("work_waiting", "Pending shards and query tasks, plus jobs and queries that are waiting for a first worker"),
             waiting_of_jobs: Level::default(),
         }
     }
 
-    /// Takes in what the control engine has to be worked on.
+    /// Records the pending work of the scheduler state machine: unfinished shards, plus all jobs if no worker is
+    /// available.
     pub fn observe_engine(&self, engine: &Engine) {
         let begun = engine.stages().into_iter().filter(|stage| stage.step.is_some());
         let shards: i64 = begun.map(|stage| i64::from(stage.shards.saturating_sub(stage.covered))).sum();
@@ -53,7 +54,7 @@ impl Counts {
         self.waiting_of_jobs.set(shards + jobs as i64);
     }
 
-    /// Adds what queries have to be worked on, and shows the sum.
+    /// Adds the pending work of queries and publishes the sum.
     pub(super) fn observe_queries(&self, waiting: u64) {
         self.waiting.set(self.waiting_of_jobs.get() + waiting as i64);
     }

@@ -1,4 +1,4 @@
-//! Entries of the board from and for the wire.
+//! Conversions between query registry entries and protobuf messages.
 
 use sheaf_proto::v1;
 use sheaf_query::{Seen, Spread, StageView};
@@ -7,22 +7,24 @@ use tonic::Request;
 
 use super::{Entry, Outcome, Owner};
 
-/// Characters of a statement or an error that are shown.
+/// The maximum number of characters shown of a SQL statement or an error.
 const TEXT_LETTERS: usize = 4_000;
-/// Characters of a user's name.
+/// The maximum number of characters shown of a user name.
 const NAME_LETTERS: usize = 64;
 
-/// Who asks what.
+/// The client and the SQL statement of an ad-hoc query.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Asking {
+    /// The name of the authenticated peer.
     asker: String,
+    /// The user name that the client reported.
     user: String,
     address: String,
     sql: String,
 }
 
 impl Asking {
-    /// Of a call that the guard has let through.
+    /// Extracts the details from an authenticated request.
     pub fn of(request: &Request<v1::RunQueryRequest>) -> Self {
         Self {
             asker: request.extensions().get::<Peer>().map(|peer| peer.name.clone()).unwrap_or_default(),
@@ -33,7 +35,7 @@ impl Asking {
     }
 }
 
-/// Nothing for the query of a job.
+/// Returns the summary of an ad-hoc query, or `None` for the query of a job.
 pub(super) fn question(entry: &Entry) -> Option<v1::QuestionSummary> {
     let Owner::Question(asking) = &entry.owner else { return None };
     let (Asking { asker, user, address, sql }, seen) = (asking.clone(), entry.sight.seen());
@@ -49,7 +51,7 @@ pub(super) fn question(entry: &Entry) -> Option<v1::QuestionSummary> {
         address,
         sql,
         state: entry.state().to_owned(),
-        waiting: if seen.waits_for_worker && entry.end.is_none() { "waits for a worker" } else { "" }.to_owned(),
+        waiting: if seen.waits_for_worker && entry.end.is_none() { "waiting for a worker" } else { "" }.to_owned(),
         started_ms: entry.started_ms,
         ended_ms: entry.end.as_ref().map_or(0, |(at, _)| *at),
         rows,
@@ -74,7 +76,8 @@ pub(super) fn stages(seen: Seen) -> Vec<v1::QueryStage> {
     seen.stages.into_iter().map(stage).collect()
 }
 
-/// One person's text for the terminals of others: short, and with nothing that steers them.
+/// Truncates user-supplied text and replaces control characters, so that it is safe to print on another user's
+/// terminal.
 fn shown(text: &str, most: usize) -> String {
     let mut letters = text.trim().chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c });
     let mut shown: String = letters.by_ref().take(most).collect();

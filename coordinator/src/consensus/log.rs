@@ -1,7 +1,7 @@
-//! Vote and log entries, as openraft's log store.
+//! Raft log storage: implements openraft's `RaftLogStorage` for the vote and the log entries.
 //!
-//! Every write is durable when it returns. The last committed log id is the exception: it rides along
-//! with the next write, since a stale one only means that a few entries are committed again.
+//! Every write is durable when it returns. The exception is the last committed log id, which is written with the next
+//! append: a stale value only causes a few entries to be committed again.
 
 use std::fmt::Debug;
 use std::ops::RangeBounds;
@@ -16,7 +16,7 @@ use crate::consensus::store::{COMMITTED, PURGED, SNAPSHOT, Store, StoreError, VO
 type Entry = openraft::Entry<Types>;
 type Result<T> = std::result::Result<T, StorageError<u64>>;
 
-/// The log of one member; clones share it.
+/// The log of one member. Clones share the same log.
 #[derive(Debug, Clone)]
 pub(crate) struct LogStore {
     store: Arc<Store>,
@@ -24,19 +24,19 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    /// The log in a store, after reading all of it once: a record that is damaged, missing or beyond
-    /// the snapshot is found now and not in the middle of a job.
+    /// Opens the log and verifies all of it, so that corrupt or missing records are detected at startup rather than
+    /// during a job.
     pub(crate) fn open(store: Arc<Store>) -> std::result::Result<Self, StoreError> {
         let purged: Option<LogId<u64>> = store.get(PURGED)?;
         let snapshot = store.get::<StoredSnapshot>(SNAPSHOT)?.and_then(|snapshot| snapshot.meta.last_log_id);
         store.get::<Vote<u64>>(VOTE)?;
         if purged > snapshot {
-            return Err(StoreError::Corrupt("the log was shortened but the snapshot of that part is missing".into()));
+            return Err(StoreError::Corrupt("the log was compacted but the snapshot of the removed entries is missing".into()));
         }
         let next = purged.map_or(0, |id| id.index + 1);
         let entries = store.entries(..)?;
         if let Some(first) = entries.first().filter(|entry| entry.log_id.index != next) {
-            return Err(StoreError::Corrupt(format!("the log starts at entry {} and not at {next}", first.log_id.index)));
+            return Err(StoreError::Corrupt(format!("the log starts at entry {}, expected {next}", first.log_id.index)));
         }
         let committed = store.get(COMMITTED)?;
         let last = entries.last().map(|entry| entry.log_id).max(purged).max(snapshot);
@@ -46,8 +46,10 @@ impl LogStore {
         Ok(Self { store, committed: Arc::new(Mutex::new(committed)) })
     }
 
-    /// Forgets that this member led, which openraft would simply continue: without this, a restarted
-    /// leader goes on in its old term, and the term could not fence off what the old process sent.
+    /// Resets a stored leader vote, so that the member has to win a new election.
+    ///
+    /// Otherwise openraft would resume a restarted leader in its old term, and the term could not fence off messages
+    /// from the previous process.
     pub(crate) async fn step_down(&mut self) -> Result<()> {
         match self.read_vote().await? {
             Some(vote) if vote.is_committed() => {

@@ -1,19 +1,20 @@
-//! The durable log of the control plane: our own `propose / read / members / snapshot` over Raft.
+//! Raft consensus: the durable log of the control plane, a thin `propose / read / members / snapshot` API over
+//! openraft.
 //!
-//! A group has one member from the first day, so that there is one way to persist state and not two.
-//! The caller supplies a [`Machine`], a pure state that entries change; this module makes the order
-//! of entries durable, applies them, and brings the same state back after a restart.
+//! Even a single coordinator runs as a one-member Raft group, so that there is only one way to persist state. The
+//! caller supplies a [`ReplicatedMachine`], a pure state machine. This module persists the order of entries, applies
+//! them, and restores the same state after a restart.
 //!
-//! | file | what it does |
+//! | File | Purpose |
 //! |---|---|
-//! | `store.rs` | one redb file, a checksum on every record, one serialised writer |
-//! | `log.rs` | vote and log entries, as openraft's log store |
-//! | `state_machine.rs` | applying entries to the [`Machine`], snapshots |
-//! | `network.rs` | the wire to other members: none yet, every peer is unreachable |
-//! | `node.rs` | [`Consensus`], the only thing that callers use |
+//! | `store.rs` | a redb database with checksummed records and a single writer |
+//! | `log.rs` | openraft's log store: the vote and the log entries |
+//! | `state_machine.rs` | applies entries to the [`ReplicatedMachine`] and takes snapshots |
+//! | `network.rs` | the transport to other members (a stub: every peer is unreachable) |
+//! | `node.rs` | [`ConsensusLog`], the public API |
 //!
-//! It never decides anything, and applying an entry never has an effect outside the machine: openraft
-//! applies entries again at every start, and a second execution would be a second effect.
+//! This module makes no scheduling decisions. Applying an entry must have no side effects outside the state machine,
+//! because openraft replays entries at every start.
 
 pub(crate) mod executor;
 mod log;
@@ -32,144 +33,147 @@ use serde::de::DeserializeOwned;
 
 pub use node::Consensus;
 
-/// The largest encoded entry that [`Consensus::propose`] takes, in bytes. Models, shard maps and
-/// checkpoints go to the object store; the log holds pointers to them.
+/// The maximum encoded size of an entry passed to [`ConsensusLog::propose`], in bytes.
+///
+/// Models, shard maps and checkpoints go to the object store; the log holds pointers to them.
 pub const MAX_ENTRY_BYTES: usize = 256 * 1024;
 
-/// The largest batch that [`Consensus::propose_all`] takes, in bytes of encoded entries together.
+/// The maximum total encoded size of a batch passed to [`ConsensusLog::propose_all`], in bytes.
 pub const MAX_BATCH_BYTES: usize = 2 * 1024 * 1024;
 
-/// The replicated state: what entries change and reads see.
+/// A deterministic state machine that is replicated through the log.
 pub trait Machine: Send + Sync + 'static + Default {
-    /// What is proposed and logged. Encoded with postcard, so fields and variants are only ever appended.
+    /// The type of log entries. It is encoded with postcard, so fields and variants may only be appended.
     type Entry: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static;
-    /// What applying an entry answers to its proposer.
+    /// The result of applying an entry, which is returned to the proposer.
     type Reply: Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static;
 
-    /// Changes the state by one entry. Pure: no effects, clocks, entropy or hash order, since every
-    /// member applies it, and applies it again after a restart.
+    /// Applies one entry.
+    ///
+    /// This must be a pure function (no side effects, clocks, randomness or hash iteration order), because every member
+    /// applies the entry, and replays it after a restart.
     fn apply(&mut self, entry: Self::Entry) -> Self::Reply;
 
-    /// The whole state as bytes.
+    /// Serializes the entire state.
     fn snapshot(&self) -> Vec<u8>;
 
-    /// The state that [`Machine::snapshot`] wrote, or why the bytes cannot be read.
+    /// Deserializes the output of [`Self::snapshot`].
     fn restore(bytes: &[u8]) -> Result<Self, String>;
 }
 
-/// How to open a member of the group.
+/// Options for opening a member of the Raft group.
 #[derive(Debug, Clone)]
 pub struct ConsensusOptions {
-    /// The folder that holds the log; created if absent, and owned by one process at a time.
+    /// The directory that holds the log. It is created if absent, and locked by one process at a time.
     pub dir: PathBuf,
-    /// This member's id, the same at every start.
+    /// This member's id, which must be the same at every start.
     pub node_id: u64,
-    /// This member's place among its peers, from 0; spreads the election timeouts (150 ms a place).
+    /// This member's zero-based position among its peers. Each rank adds 150 ms to the election timeout.
     pub rank: u32,
-    /// A snapshot is taken, and the log shortened, each time this many log entries were added.
+    /// The number of new log entries after which a snapshot is taken and the log is compacted.
     pub snapshot_after: u64,
 }
 
-/// A member of the group, as the latest known membership has it.
+/// A member of the Raft group, according to the latest known membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
+    /// The node id.
     pub id: u64,
-    /// Where peers reach it; empty for a group of one.
+    /// The address at which peers reach it. Empty in a one-member group.
     pub address: String,
-    /// Whether it votes; otherwise it only learns.
+    /// Whether it is a voter rather than a learner.
     pub voter: bool,
 }
 
-/// Why the log refused or failed, by what the caller can do about it.
+/// An error of the Raft log. Each variant tells the caller what to do about it.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsensusError {
-    /// Stop the other process, or use another folder.
-    #[error("state folder {} is in use by another process; stop it or choose another folder", dir.display())]
+    /// The state directory is locked. Stop the other process, or use another directory.
+    #[error("state directory {} is in use by another process; stop that process or choose another directory", dir.display())]
     AlreadyOpen {
-        /// The folder.
+        /// The state directory.
         dir: PathBuf,
     },
-    /// Start with the right id or the right folder.
-    #[error("state folder {} belongs to node {found} but this is node {expected}; use the folder of node {expected}", dir.display())]
+    /// The state directory belongs to another node. Correct the node id or the directory.
+    #[error("state directory {} belongs to node {found} but this is node {expected}; use the directory of node {expected}", dir.display())]
     WrongNode {
-        /// The folder.
+        /// The state directory.
         dir: PathBuf,
-        /// The id stored there.
+        /// The node id stored in the directory.
         found: u64,
-        /// The id that was asked for.
+        /// The node id in the options.
         expected: u64,
     },
-    /// Use the program version that wrote the folder.
-    #[error("state folder {} has format {found} but this version reads format {expected}; use the version that wrote it", dir.display())]
+    /// The storage format is not supported. Use the version of Sheaf that wrote the directory.
+    #[error("state directory {} has format {found} but this version reads format {expected}; use the version that wrote it", dir.display())]
     Format {
-        /// The folder.
+        /// The state directory.
         dir: PathBuf,
-        /// The format stored there.
+        /// The format version stored in the directory.
         found: u32,
-        /// The format of this version.
+        /// The format version that this release writes.
         expected: u32,
     },
-    /// Give up on this folder: its content cannot be trusted.
-    #[error("state folder {} is damaged: {reason}; restore it from a backup, or move it away to start empty", dir.display())]
+    /// The state directory is corrupt and cannot be used.
+    #[error("state directory {} is corrupt: {reason}; restore it from a backup, or move it away to start with an empty state", dir.display())]
     Corrupt {
-        /// The folder.
+        /// The state directory.
         dir: PathBuf,
-        /// What was found damaged.
+        /// A description of the corruption.
         reason: String,
     },
-    /// Look at the disk: space, permissions, hardware.
-    #[error("state folder {}: {source}", dir.display())]
+    /// An I/O operation failed. Check disk space, permissions and hardware.
+    #[error("state directory {}: {source}", dir.display())]
     Storage {
-        /// The folder.
+        /// The state directory.
         dir: PathBuf,
-        /// What failed.
+        /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// Make the entry smaller: put the content into the object store and propose its pointer.
+    /// The entry or batch is too large. Write the content to the object store and propose a pointer to it.
     #[error("{what} of {bytes} bytes exceeds the limit of {limit}; store the content as an object and propose its pointer")]
     TooLarge {
         /// `entry` or `batch`.
         what: &'static str,
-        /// Its encoded size.
+        /// The encoded size in bytes.
         bytes: usize,
-        /// The largest allowed.
+        /// The maximum size in bytes.
         limit: usize,
     },
-    /// A bug: the entry or reply type does not survive its own encoding.
+    /// The entry or reply type does not round-trip through postcard. This is a bug.
     #[error("{what} cannot be encoded or decoded: {source}")]
     Codec {
         /// `entry` or `reply`.
         what: &'static str,
-        /// What postcard said.
+        /// The error from postcard.
         source: postcard::Error,
     },
-    /// Send the request to the leader.
-    #[error("this node does not lead; the leader is {}", leader.map_or_else(|| "not known yet".to_string(), |id| format!("node {id}")))]
+    /// This node is not the leader. Send the request to the leader.
+    #[error("this node is not the leader; the leader is {}", leader.map_or_else(|| "not known yet".to_string(), |id| format!("node {id}")))]
     NotLeader {
         /// The leader's id, if one is known.
         leader: Option<u64>,
     },
-    /// Try again later: no leader within the time allowed, or a snapshot that does not end.
+    /// An election or a snapshot timed out. Try again later.
     #[error("{what} took longer than {seconds} s")]
     Timeout {
-        /// What was waited for.
+        /// The operation that timed out.
         what: &'static str,
-        /// For how long.
+        /// The timeout in seconds.
         seconds: u64,
     },
-    /// Restart the process: the log has stopped, most often because its disk failed or is full.
+    /// The log has stopped, usually because its disk failed or is full. Restart the process.
     #[error("the log has stopped: {reason}")]
     Stopped {
-        /// Why.
+        /// The reason why it stopped.
         reason: String,
     },
-    /// Correct the options.
+    /// An option is invalid.
     #[error("option {option}: {reason}")]
     Options {
         /// The field of [`ConsensusOptions`].
         option: &'static str,
-        /// What is wrong and what to write.
+        /// The problem and how to fix it.
         reason: String,
     },
 }

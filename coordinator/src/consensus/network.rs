@@ -1,9 +1,9 @@
-//! The wire to other members: none yet, so every peer is unreachable.
+//! Raft network transport. It is a stub that reports every peer as unreachable.
 //!
-//! A group of one never sends anything. What a transport has to fill in is the three calls of [`Peer`]:
-//! encode the request, send it to `address` within `option.hard_ttl()`, decode the answer, and give
-//! [`Unreachable`] when there is no connection, for openraft then waits before it tries again. The
-//! receiving side hands requests to `Raft::append_entries`, `Raft::vote` and `Raft::install_snapshot`.
+//! A one-member group never sends anything. A real transport has to implement the three calls of [`RaftPeer`]: encode
+//! the request, send it to `address` within `option.hard_ttl()`, and decode the response. It should return
+//! [`Unreachable`] when there is no connection, which makes openraft back off. The receiving side passes requests to
+//! `Raft::append_entries`, `Raft::vote` and `Raft::install_snapshot`.
 
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, Unreachable};
 use openraft::network::RPCOption;
@@ -16,20 +16,20 @@ use crate::consensus::state_machine::Types;
 
 type Failure<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
 
-/// Makes a [`Peer`] for each other member.
+/// Creates a [`RaftPeer`] for each other member.
 #[derive(Debug, Default)]
 pub(crate) struct Peers;
 
-/// The way to one other member.
+/// The client for one other member.
 #[derive(Debug)]
 pub(crate) struct Peer {
     id: u64,
     address: String,
 }
 
-/// There is no transport between members yet.
+/// The error returned by every call, because no transport is implemented.
 #[derive(Debug, thiserror::Error)]
-#[error("member {id} at {address:?} cannot be reached: this version runs a group of one member only")]
+#[error("member {id} at {address:?} cannot be reached: this version supports only one-member Raft groups")]
 struct NoTransport {
     id: u64,
     address: String,

@@ -1,4 +1,4 @@
-//! [`Consensus`]: a running member of the group, and the only door to the log.
+//! Raft node: [`ConsensusLog`] is a running member of the group and the only entry point to the log.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -22,23 +22,23 @@ use crate::consensus::{ConsensusError, ConsensusOptions, MAX_BATCH_BYTES, MAX_EN
 type Result<T> = std::result::Result<T, ConsensusError>;
 type Metrics = RaftMetrics<u64, BasicNode>;
 
-/// openraft draws its election timeout once per process: ranges that do not overlap keep two members
-/// from standing against each other for ever.
+/// openraft samples its election timeout once per process. Giving each member a separate range prevents endless split
+/// votes.
 const ELECTION_BASE_MS: u64 = 500;
 const ELECTION_RANK_MS: u64 = 150;
 const ELECTION_SPREAD_MS: u64 = 100;
 const HEARTBEAT_MS: u64 = 100;
-/// Entries that stay in the log behind a snapshot, so that a member that was away for a moment catches
-/// up from the log and not from the snapshot.
+/// The number of entries retained in the log before a snapshot, so that a briefly disconnected member can catch up
+/// without a snapshot transfer.
 const KEEP_BEHIND_SNAPSHOT: u64 = 1000;
 const READY_SECONDS: u64 = 10;
 const SNAPSHOT_SECONDS: u64 = 60;
 
-/// A member of the group. Clones are handles of the same member.
+/// A member of the Raft group. Clones are handles to the same member.
 ///
-/// It runs on the runtime on which [`Consensus::open`] was called; heavy work there delays heartbeats.
-/// End it with [`Consensus::shutdown`]: dropping the handles alone leaves it running, and its folder in
-/// use, until that runtime ends.
+/// It runs on the Tokio runtime that called [`Self::open`], so heavy work on that runtime delays heartbeats. Stop it
+/// with [`Self::shutdown`]. If the handles are only dropped, it keeps running, and its directory stays locked, until
+/// the runtime ends.
 pub struct Consensus<M: Machine> {
     node_id: u64,
     raft: Raft<Types>,
@@ -70,9 +70,10 @@ impl<M: Machine> std::fmt::Debug for Consensus<M> {
 }
 
 impl<M: Machine> Consensus<M> {
-    /// Creates or recovers the member in `options.dir`. At the first start it forms a group of one.
-    /// Returns when the member leads, every entry of the log is applied and the term has risen, within
-    /// 10 s; a member of a larger group returns when a leader is known.
+    /// Creates or recovers the member in `options.dir`. The first start forms a one-member group.
+    ///
+    /// A sole member returns once it is the leader in a new term and has applied the entire log. A member of a larger
+    /// group returns once a leader is known. The election times out after 10 s.
     pub async fn open(options: ConsensusOptions) -> Result<Self> {
         let config = Arc::new(config(&options)?);
         let (store, mut log, state) = recover::<M>(&options).await?;
@@ -83,7 +84,8 @@ impl<M: Machine> Consensus<M> {
         tokio::spawn(watch_core(raft.metrics(), Arc::clone(&closing), fire));
         let node = Self { node_id: options.node_id, raft, state, store, options: Arc::new(options), closing, fatal };
         if let Err(error) = node.become_ready().await {
-            // Give the folder back before saying why; a second failure would only hide the first.
+            // Release the directory before returning the error. A second failure is only logged, so that it does not
+            // hide the first.
             if let Err(second) = node.shutdown().await {
                 tracing::warn!(%second, "the log could not be closed after it failed to open");
             }
@@ -92,16 +94,18 @@ impl<M: Machine> Consensus<M> {
         Ok(node)
     }
 
-    /// Appends an entry and returns what applying it answered. The entry is on the disk of a majority,
-    /// synced, when this returns. If it fails with [`ConsensusError::Stopped`] the entry may be in the
-    /// log all the same: retries need a key in the entry by which the machine knows them.
+    /// Appends an entry and returns the result of applying it.
+    ///
+    /// On success, the entry has been synced to disk on a majority of members. After [`ConsensusError::Stopped`] the
+    /// entry may still be in the log, so an entry that can be retried needs an idempotency key.
     pub async fn propose(&self, entry: M::Entry) -> Result<M::Reply> {
         let mut replies = self.propose_all(vec![entry]).await?;
         Ok(replies.pop().expect("a batch has one reply for each of its entries"))
     }
 
-    /// Appends entries as one log entry: one sync, and all of them are applied, in order, or none.
-    /// Returns their replies in the same order; an empty batch writes nothing.
+    /// Appends a batch as a single log entry, which needs one sync and is applied atomically and in order.
+    ///
+    /// Returns the replies in the same order. An empty batch writes nothing.
     pub async fn propose_all(&self, entries: Vec<M::Entry>) -> Result<Vec<M::Reply>> {
         if entries.is_empty() {
             return Ok(Vec::new());
@@ -116,8 +120,9 @@ impl<M: Machine> Consensus<M> {
         replies.collect::<std::result::Result<_, _>>().map_err(|source| ConsensusError::Codec { what: "reply", source })
     }
 
-    /// Reads the state, with everything in it that was acknowledged before the call, on the leader only.
-    /// `f` runs under a lock that applying entries waits for: copy out what is needed.
+    /// Performs a linearizable read, which sees every write acknowledged before the call. Only the leader can read.
+    ///
+    /// `f` runs under a lock that blocks applying entries, so it should only copy out what it needs.
     pub async fn read<T>(&self, f: impl FnOnce(&M) -> T + Send) -> Result<T> {
         self.raft.ensure_linearizable().await.map_err(|error| match error {
             RaftError::APIError(CheckIsLeaderError::ForwardToLeader(to)) => ConsensusError::NotLeader { leader: to.leader_id },
@@ -127,18 +132,19 @@ impl<M: Machine> Consensus<M> {
         Ok(f(&self.state.read()?.machine))
     }
 
-    /// The current Raft term. It rises at every [`Consensus::open`] and with every new leader, and never
-    /// falls: the first half of a fencing token.
+    /// Returns the current Raft term, which is the first half of a fencing token.
+    ///
+    /// The term increases at every [`Self::open`] and with every new leader, and never decreases.
     pub fn term(&self) -> u64 {
         self.raft.metrics().borrow().current_term
     }
 
-    /// Number of the last log entry; 0 before the first.
+    /// Returns the index of the last log entry, or 0 if the log is empty.
     pub fn last_index(&self) -> u64 {
         self.raft.metrics().borrow().last_log_index.unwrap_or(0)
     }
 
-    /// Whether entries can be proposed here: the log runs and this member leads, as far as it knows.
+    /// Checks that entries can be proposed here: the log is running and this member believes that it is the leader.
     pub fn health(&self) -> std::result::Result<(), String> {
         if let Some(reason) = self.fatal.borrow().as_ref() {
             return Err(format!("the durable log has stopped: {reason}"));
@@ -148,28 +154,29 @@ impl<M: Machine> Consensus<M> {
         }
         match self.leader() {
             Some(leader) if leader == self.node_id => Ok(()),
-            Some(leader) => Err(format!("node {leader} leads")),
+            Some(leader) => Err(format!("node {leader} is the leader")),
             None => Err("no leader is known".into()),
         }
     }
 
-    /// Tells how long each synced write of the log takes; the first observer stays.
+    /// Registers a callback that receives the duration of each log write. Only the first registration takes effect.
     pub fn observe_writes(&self, observer: impl Fn(Duration) + Send + Sync + 'static) {
         self.store.observe_writes(Box::new(observer));
     }
 
-    /// Writes no longer wait for the disk. Only for a log that is never opened again.
+    /// Stops waiting for writes to reach the disk. Use this only for a log that will never be reopened.
     pub fn make_scratch(&self) {
         self.store.make_scratch();
     }
 
-    /// The leader as far as this member knows. A leader that was cut off still names itself: decide by
-    /// [`Consensus::propose`] or [`Consensus::read`], never by this.
+    /// Returns the leader as known to this member.
+    ///
+    /// A partitioned leader still reports itself, so base decisions on [`Self::propose`] or [`Self::read`] instead.
     pub fn leader(&self) -> Option<u64> {
         self.raft.metrics().borrow().current_leader
     }
 
-    /// The members of the group by id, as of the latest membership in the log.
+    /// Returns the members of the latest membership in the log, sorted by id.
     pub fn members(&self) -> Vec<Member> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -179,14 +186,15 @@ impl<M: Machine> Consensus<M> {
         nodes.iter().map(member).collect()
     }
 
-    /// Takes a snapshot of everything applied so far and shortens the log behind it; the same happens by
-    /// itself every `snapshot_after` entries. Returns when it is on the disk.
+    /// Takes a snapshot of all applied entries, compacts the log, and returns once the snapshot is on disk.
+    ///
+    /// This also happens automatically every `snapshot_after` entries.
     pub async fn snapshot(&self) -> Result<()> {
         let target = self.raft.metrics().borrow().last_applied;
         let done = |m: &Metrics| m.running_state.is_err() || m.snapshot.index() >= target.index();
         let deadline = Instant::now() + Duration::from_secs(SNAPSHOT_SECONDS);
         while !done(&self.raft.metrics().borrow()) {
-            // A snapshot that is being taken swallows the trigger and may be too old: ask again.
+            // A snapshot in progress ignores the trigger and may be too old, so keep triggering.
             self.raft.trigger().snapshot().await.map_err(|error| stopped(&error))?;
             let waited = self.raft.wait(Some(Duration::from_millis(250))).metrics(done, "snapshot").await;
             if waited.is_err() && Instant::now() > deadline {
@@ -196,9 +204,10 @@ impl<M: Machine> Consensus<M> {
         self.running()
     }
 
-    /// Resolves with the reason when the log stops by itself, as on a full disk, and never after
-    /// [`Consensus::shutdown`]. The process should then stop serving and exit with 70, so that its
-    /// supervisor restarts it.
+    /// Returns a future that resolves with the reason if the log stops unexpectedly, for example on a full disk.
+    ///
+    /// It never resolves after [`Self::shutdown`]. When it resolves, the process should stop serving and exit with code
+    /// 70 so that its supervisor restarts it.
     pub fn fatal(&self) -> impl Future<Output = String> + Send + use<M> {
         let mut fatal = self.fatal.clone();
         async move {
@@ -209,8 +218,9 @@ impl<M: Machine> Consensus<M> {
         }
     }
 
-    /// Stops the member and gives its folder back; other handles answer [`ConsensusError::Stopped`] from
-    /// then on. Nothing acknowledged depends on it: a process may as well be killed.
+    /// Stops the member and unlocks its directory. Other handles then return [`ConsensusError::Stopped`].
+    ///
+    /// Acknowledged entries are durable without this call, so killing the process is also safe.
     pub async fn shutdown(self) -> Result<()> {
         self.closing.store(true, Ordering::Release);
         self.raft.shutdown().await.map_err(|error| stopped(&error))?;
@@ -223,7 +233,8 @@ impl<M: Machine> Consensus<M> {
         let voters = self.raft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect::<Vec<u64>>());
         let voters = voters.await.map_err(|error| stopped(&error))?;
         let alone = voters.is_empty() || voters == [self.node_id];
-        // Alone it elects itself, once, below: while the disk is slow with the vote, a second election would outdate the first.
+        // A sole member triggers one election below. Disable automatic elections, because on a slow disk a second
+        // election would supersede the first.
         self.raft.runtime_config().elect(!alone);
         if voters.is_empty() {
             let group = BTreeMap::from([(self.node_id, BasicNode::default())]);
@@ -247,8 +258,8 @@ impl<M: Machine> Consensus<M> {
     }
 }
 
-/// Opens the folder off the async threads. A panic below, as of a database whose trees are damaged, is
-/// damage like any other.
+/// Opens the state directory on a blocking thread. A panic, which corrupt redb B-trees can cause, is reported as
+/// corruption.
 async fn recover<M: Machine>(options: &ConsensusOptions) -> Result<(Arc<Store>, LogStore, StateMachine<M>)> {
     let (dir, node_id) = (options.dir.clone(), options.node_id);
     let opened = spawn_blocking(move || {
@@ -269,7 +280,7 @@ fn config(options: &ConsensusOptions) -> Result<Config> {
         heartbeat_interval: HEARTBEAT_MS,
         election_timeout_min,
         election_timeout_max: election_timeout_min + ELECTION_SPREAD_MS,
-        // Until it is known who is in the group.
+        // Elections are enabled once the membership is known.
         enable_elect: false,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_after),
         max_in_snapshot_log_to_keep: KEEP_BEHIND_SNAPSHOT.min(options.snapshot_after),
@@ -278,8 +289,9 @@ fn config(options: &ConsensusOptions) -> Result<Config> {
     config.validate().map_err(|error| ConsensusError::Options { option: "rank", reason: error.to_string() })
 }
 
-/// Encodes a batch within the limits. Each entry is decoded again at once: one that cannot be would stop
-/// the log at this and at every later start.
+/// Encodes a batch and checks the size limits.
+///
+/// Each entry is also decoded as a check, because an undecodable entry would stop the log now and at every later start.
 fn encode<M: Machine>(entries: &[M::Entry]) -> Result<Batch> {
     let codec = |source| ConsensusError::Codec { what: "entry", source };
     let mut batch = Vec::with_capacity(entries.len());
@@ -299,12 +311,12 @@ fn limit(what: &'static str, bytes: usize, limit: usize) -> Result<()> {
     if bytes > limit { Err(ConsensusError::TooLarge { what, bytes, limit }) } else { Ok(()) }
 }
 
-/// Waits for the end of the Raft core, and says why unless it was asked to end.
+/// Waits for the Raft core to stop and publishes the reason, unless the stop was requested.
 async fn watch_core(mut metrics: watch::Receiver<Metrics>, closing: Arc<AtomicBool>, fire: watch::Sender<Option<String>>) {
     let reason = match metrics.wait_for(|m| m.running_state.is_err()).await.as_deref() {
         Ok(Metrics { running_state: Err(Fatal::Stopped), .. }) | Err(_) if closing.load(Ordering::Acquire) => return,
         Ok(Metrics { running_state: Err(fatal), .. }) => fatal.to_string(),
-        Ok(_) | Err(_) => "the raft core ended".to_string(),
+        Ok(_) | Err(_) => "the Raft core stopped".to_string(),
     };
     fire.send_replace(Some(reason));
 }

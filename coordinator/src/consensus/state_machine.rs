@@ -1,7 +1,7 @@
-//! Applying committed entries to the [`Machine`], and its snapshots.
+//! Raft state machine: applies committed entries to the [`ReplicatedMachine`] and takes snapshots for openraft.
 //!
-//! The state lives in memory. A snapshot is durable before the log that it replaces is shortened, and
-//! what follows the snapshot is applied again at the next start.
+//! The state is held in memory. A snapshot is made durable before the log entries that it covers are removed. Later
+//! entries are replayed at the next start.
 
 #![expect(clippy::result_large_err, reason = "the error type is openraft's own")]
 
@@ -24,8 +24,8 @@ type Entry = openraft::Entry<Types>;
 type Result<T> = std::result::Result<T, StorageError<u64>>;
 
 openraft::declare_raft_types!(
-    /// What openraft moves about. Entries and replies stay encoded, so that it is one set of types for
-    /// every [`Machine`], and sizes are known before anything is proposed.
+    /// The openraft type configuration. Entries and replies stay encoded, so that one configuration serves every
+    /// [`ReplicatedMachine`] and sizes are known before proposing.
     pub(crate) Types:
         D = Batch,
         R = Replies,
@@ -35,7 +35,7 @@ openraft::declare_raft_types!(
         SnapshotData = Cursor<Vec<u8>>,
 );
 
-/// One log entry: encoded machine entries that are applied together.
+/// One log entry: a batch of encoded state machine entries that are applied atomically.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Batch(pub(crate) Vec<Vec<u8>>);
 
@@ -45,16 +45,16 @@ impl Debug for Batch {
     }
 }
 
-/// The encoded replies of a batch, in its order.
+/// The encoded replies to a batch, in the same order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Replies(pub(crate) Vec<Vec<u8>>);
 
-/// A snapshot as it stands in its slot.
+/// A snapshot as stored in the database.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct StoredSnapshot {
-    /// What it covers.
+    /// The last log id and the membership that the snapshot covers.
     pub(crate) meta: SnapshotMeta<u64, BasicNode>,
-    /// What [`Machine::snapshot`] wrote.
+    /// The output of [`ReplicatedMachine::snapshot`].
     pub(crate) data: Vec<u8>,
 }
 
@@ -64,7 +64,7 @@ impl From<StoredSnapshot> for Snapshot<Types> {
     }
 }
 
-/// The state and how far the log went into it.
+/// The state, together with the last log entry applied to it.
 #[derive(Debug)]
 pub(crate) struct Applied<M> {
     /// The caller's state.
@@ -73,7 +73,7 @@ pub(crate) struct Applied<M> {
     membership: StoredMembership<u64, BasicNode>,
 }
 
-/// The state machine of one member; clones share the state.
+/// The state machine of one member. Clones share the state.
 pub(crate) struct StateMachine<M> {
     store: Arc<Store>,
     applied: Arc<RwLock<Applied<M>>>,
@@ -86,7 +86,7 @@ impl<M> Clone for StateMachine<M> {
 }
 
 impl<M: Machine> StateMachine<M> {
-    /// The state of the last snapshot; the empty state if there is none.
+    /// Loads the latest snapshot, or starts from the default state if there is none.
     pub(crate) fn open(store: Arc<Store>) -> std::result::Result<Self, StoreError> {
         let applied = match store.get::<StoredSnapshot>(SNAPSHOT)? {
             Some(stored) => Applied {
@@ -99,7 +99,7 @@ impl<M: Machine> StateMachine<M> {
         Ok(Self { store, applied: Arc::new(RwLock::new(applied)) })
     }
 
-    /// The state, for reading. Held only briefly: applying entries waits for it.
+    /// Locks the state for reading. Hold the guard only briefly, because it blocks applying entries.
     pub(crate) fn read(&self) -> std::result::Result<RwLockReadGuard<'_, Applied<M>>, ConsensusError> {
         self.applied.read().map_err(|_| ConsensusError::Stopped { reason: POISONED.into() })
     }
@@ -108,7 +108,7 @@ impl<M: Machine> StateMachine<M> {
         Ok(self.applied.write().map_err(|_| StorageIOError::write_state_machine(AnyError::error(POISONED)))?)
     }
 
-    /// Writes a snapshot unless a newer one stands there already.
+    /// Writes a snapshot unless a newer one is already stored.
     async fn save(&self, snapshot: StoredSnapshot) -> Result<()> {
         let written = self.store.write(move |changes| match changes.get::<StoredSnapshot>(SNAPSHOT)? {
             Some(newer) if newer.meta.last_log_id > snapshot.meta.last_log_id => Ok(()),
@@ -118,7 +118,7 @@ impl<M: Machine> StateMachine<M> {
     }
 }
 
-const POISONED: &str = "the state is unusable since applying an entry panicked";
+const POISONED: &str = "the state is unusable because applying an entry panicked";
 
 impl<M: Machine> RaftSnapshotBuilder<Types> for StateMachine<M> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>> {
@@ -177,8 +177,10 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
     }
 }
 
-/// Applies one log entry. A panic of the machine becomes an error that stops the log: openraft would
-/// not notice a lost task, and proposers would wait for ever.
+/// Applies one log entry.
+///
+/// A panic in the state machine becomes an error that stops the log. Otherwise openraft would not notice the lost task,
+/// and proposers would wait forever.
 fn apply_entry<M: Machine>(applied: &mut Applied<M>, entry: Entry) -> Result<Replies> {
     let replies = match entry.payload {
         EntryPayload::Blank => Ok(Vec::new()),
@@ -187,14 +189,14 @@ fn apply_entry<M: Machine>(applied: &mut Applied<M>, entry: Entry) -> Result<Rep
             Ok(Vec::new())
         }
         EntryPayload::Normal(batch) => catch_unwind(AssertUnwindSafe(|| apply_batch(&mut applied.machine, &batch)))
-            .unwrap_or_else(|_| Err(AnyError::error("the machine panicked"))),
+            .unwrap_or_else(|_| Err(AnyError::error("the state machine panicked"))),
     };
     applied.last = Some(entry.log_id);
     Ok(Replies(replies.map_err(|why| StorageIOError::apply(entry.log_id, why))?))
 }
 
 fn apply_batch<M: Machine>(machine: &mut M, batch: &Batch) -> std::result::Result<Vec<Vec<u8>>, AnyError> {
-    // Decoded as a whole first: a batch is applied entirely or not at all.
+    // Decode the whole batch first, so that it is applied entirely or not at all.
     let entries: std::result::Result<Vec<M::Entry>, _> = batch.0.iter().map(|bytes| postcard::from_bytes(bytes)).collect();
     let entries = entries.map_err(AnyError::error)?;
     let replies = entries.into_iter().map(|entry| postcard::to_stdvec(&machine.apply(entry)));

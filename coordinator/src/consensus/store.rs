@@ -1,10 +1,11 @@
-//! One redb file under the log and the snapshots, with one serialised writer.
+//! Storage for the Raft log and snapshots: one redb database with a single writer.
 //!
-//! Every record carries a CRC-32 over its key and its bytes, so that a flipped bit is an error and
-//! never another value. redb falls back to its previous commit where the last one does not verify,
-//! which is right after a torn write and wrong after a flipped bit; so each commit has a number, the
-//! number of the last finished commit stands in a second small file (the *anchor*), and a database
-//! that is behind its anchor is refused.
+//! Every record carries a CRC-32 of its key and value, so that a flipped bit is detected instead of being read as a
+//! different value.
+//!
+//! redb falls back to its previous commit if the last one fails verification. That is correct after a torn write, but
+//! loses data after a flipped bit. To tell the two apart, commits are numbered, and the number of the last completed
+//! commit is stored in a second small file, the *anchor*. A database that is older than its anchor is rejected.
 
 use std::fmt::{self, Debug, Display, Formatter};
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -26,13 +27,16 @@ type Entry = openraft::Entry<Types>;
 type Result<T> = std::result::Result<T, StoreError>;
 
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
+/// Named single records, called slots: the vote, the snapshot, and so on.
 const SLOTS: TableDefinition<&str, &[u8]> = TableDefinition::new("slots");
 const DATABASE_FILE: &str = "log.redb";
 const ANCHOR_FILE: &str = "anchor";
-/// Rises whenever older records could be misread. Format 2 differs in the snapshots of the machine, which knows them.
+/// The storage format version. Increase it whenever older records could be misread.
+///
+/// Format 2 differs only in the state machine's snapshots, and the state machine can still read those.
 const FORMAT: u32 = 3;
 const OLDEST: u32 = 2;
-/// redb would take up to 1 GiB; the log is short.
+/// The redb cache size. Its default of 1 GiB is far more than the short log needs.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
 const CRC_BYTES: usize = 4;
 
@@ -47,7 +51,7 @@ pub(crate) const PURGED: &str = "purged";
 /// The slot of the snapshot.
 pub(crate) const SNAPSHOT: &str = "snapshot";
 
-/// What the file under the log can answer other than data.
+/// An error of the log database.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
     #[error("in use by another process")]
@@ -56,7 +60,7 @@ pub(crate) enum StoreError {
     WrongNode { found: u64, expected: u64 },
     #[error("format {found} cannot be read by this version")]
     Format { found: u32 },
-    #[error("damaged: {0}")]
+    #[error("corrupt: {0}")]
     Corrupt(String),
     #[error("{what}: {source}")]
     File { what: &'static str, source: io::Error },
@@ -71,7 +75,7 @@ pub(crate) enum StoreError {
 }
 
 impl StoreError {
-    /// The same for callers outside, who want to know the folder.
+    /// Converts to the public error type, which names the state directory.
     pub(crate) fn at(self, dir: &Path) -> ConsensusError {
         let dir = dir.to_path_buf();
         match self {
@@ -114,14 +118,14 @@ from_redb!(
     redb::SetDurabilityError
 );
 
-/// Whose folder it is, and in which format.
+/// The format version and the owner of the state directory.
 #[derive(Debug, Serialize, Deserialize)]
 struct Identity {
     format: u32,
     node_id: u64,
 }
 
-/// The database of one member. Reads go on while a write waits for the disk.
+/// The database of one member. Reads are not blocked while a write waits for the disk.
 pub(crate) struct Store {
     db: RwLock<Option<Database>>,
     writer: Mutex<Writer>,
@@ -129,7 +133,7 @@ pub(crate) struct Store {
     is_scratch: AtomicBool,
 }
 
-/// Is told how long each write took.
+/// A callback that receives the duration of each write.
 pub(crate) type Observer = Box<dyn Fn(Duration) + Send + Sync>;
 
 impl Debug for Store {
@@ -138,7 +142,7 @@ impl Debug for Store {
     }
 }
 
-/// What only the one writer may touch.
+/// The state that only the single writer may access.
 #[derive(Debug)]
 struct Writer {
     sequence: u64,
@@ -146,9 +150,9 @@ struct Writer {
 }
 
 impl Store {
-    /// Opens or creates the database in `dir`, verifies every page of it, and checks whose it is.
+    /// Opens or creates the database in `dir`, verifies every page, and checks that it belongs to this node.
     pub(crate) fn open(dir: &Path, node_id: u64) -> Result<Self> {
-        fs::create_dir_all(dir).map_err(file("create the folder"))?;
+        fs::create_dir_all(dir).map_err(file("create the directory"))?;
         let (anchor, anchored) = Anchor::open(dir)?;
         let db = open_database(dir, anchored)?;
         let store = Self {
@@ -168,13 +172,14 @@ impl Store {
                 return Err(StoreError::WrongNode { found: identity.node_id, expected: node_id });
             }
             Some(Identity { format: FORMAT, .. }) => {}
-            // A new folder, or one of before, which an older program must not open any more.
+            // The directory is new or has an older format. Stamp it with the current format, so that older releases no
+            // longer open it.
             _ => store.write_now(|changes| changes.put(IDENTITY, &Identity { format: FORMAT, node_id }))?,
         }
         Ok(store)
     }
 
-    /// The record in a slot.
+    /// Returns the record in a slot.
     pub(crate) fn get<T: DeserializeOwned>(&self, slot: &str) -> Result<Option<T>> {
         self.read(|txn| {
             let table = match txn.open_table(SLOTS) {
@@ -186,7 +191,7 @@ impl Store {
         })
     }
 
-    /// The log entries in a range of indices, without holes.
+    /// Returns the log entries in a range of indices, and checks that they are contiguous.
     pub(crate) fn entries(&self, range: impl RangeBounds<u64>) -> Result<Vec<Entry>> {
         self.read(|txn| {
             let mut entries: Vec<Entry> = Vec::new();
@@ -200,7 +205,7 @@ impl Store {
                 let index = index.value();
                 let entry: Entry = unseal(Key::Entry(index), record.value())?;
                 if entries.last().is_some_and(|last| last.log_id.index + 1 != index) || entry.log_id.index != index {
-                    return Err(StoreError::Corrupt(format!("the log has a hole before entry {index}")));
+                    return Err(StoreError::Corrupt(format!("the log has a gap before entry {index}")));
                 }
                 entries.push(entry);
             }
@@ -208,7 +213,7 @@ impl Store {
         })
     }
 
-    /// The last log entry.
+    /// Returns the last log entry.
     pub(crate) fn last_entry(&self) -> Result<Option<Entry>> {
         self.read(|txn| match txn.open_table(LOG) {
             Ok(table) => table.last()?.map(|(index, record)| unseal(Key::Entry(index.value()), record.value())).transpose(),
@@ -217,8 +222,9 @@ impl Store {
         })
     }
 
-    /// Makes a change in one transaction; it is on the disk when this returns. Runs off the async
-    /// threads, and to its end even if the caller is dropped.
+    /// Applies a change in one durable transaction.
+    ///
+    /// The write runs on a blocking thread, and completes even if the returned future is dropped.
     pub(crate) async fn write<F>(self: &Arc<Self>, change: F) -> Result<()>
     where
         F: FnOnce(&mut Changes<'_>) -> Result<()> + Send + 'static,
@@ -228,22 +234,22 @@ impl Store {
         written.unwrap_or_else(|error| Err(StoreError::Writer(error.to_string())))
     }
 
-    /// Tells how long writes take; the first observer stays.
+    /// Registers a callback for write durations. Only the first registration takes effect.
     pub(crate) fn observe_writes(&self, observer: Observer) {
-        // A second one would count the same writes.
+        // A second observer would count the same writes twice.
         let _ = self.observer.set(observer);
     }
 
-    /// Writes no longer wait for the disk.
+    /// Stops waiting for writes to reach the disk.
     pub(crate) fn make_scratch(&self) {
         self.is_scratch.store(true, Ordering::Relaxed);
     }
 
-    /// Gives the file and its lock back. What comes later is refused.
+    /// Closes the database and releases the lock. Later calls fail with [`StoreError::Closed`].
     pub(crate) fn close(&self) -> Result<()> {
         let db = self.db.write().map_err(|_| StoreError::Writer("a reader panicked".into()))?.take();
         db.map_or(Ok(()), |db| db.close())?;
-        self.lock_writer()?.anchor.file.unlock().map_err(file("unlock the folder"))
+        self.lock_writer()?.anchor.file.unlock().map_err(file("unlock the directory"))
     }
 
     fn write_now(&self, change: impl FnOnce(&mut Changes<'_>) -> Result<()>) -> Result<()> {
@@ -252,7 +258,7 @@ impl Store {
         let guard = self.db.read().map_err(|_| StoreError::Writer("a reader panicked".into()))?;
         let mut txn = guard.as_ref().ok_or(StoreError::Closed)?.begin_write()?;
         let sequence = writer.sequence + 1;
-        // Some writes are synced even so: redb frees pages then.
+        // Even with syncing disabled, sync every 256th write, because redb frees pages only on durable commits.
         if self.is_scratch.load(Ordering::Relaxed) && sequence % 256 != 0 {
             txn.set_durability(Durability::None)?;
         }
@@ -290,7 +296,7 @@ impl Changes<'_> {
         Ok(())
     }
 
-    /// The record in a slot, as this transaction sees it.
+    /// Returns the record in a slot, as seen by this transaction.
     pub(crate) fn get<T: DeserializeOwned>(&self, slot: &str) -> Result<Option<T>> {
         self.slots.get(slot)?.map(|record| unseal(Key::Slot(slot), record.value())).transpose()
     }
@@ -309,15 +315,18 @@ impl Changes<'_> {
     }
 }
 
-/// The number of the last finished commit, in a file of its own. Written after the commit and never
-/// waited for: a stale anchor is harmless, and one that is ahead proves a loss.
+/// A separate file with the sequence number of the last completed commit.
+///
+/// It is written after the commit and is not synced. A stale anchor is harmless, and an anchor that is ahead of the
+/// database proves that a commit was lost.
 #[derive(Debug)]
 struct Anchor {
     file: File,
 }
 
 impl Anchor {
-    /// Opens or creates the file and locks it, and so the folder; the number in it, if it holds one.
+    /// Opens or creates the file and locks it, which locks the directory. Also returns the stored sequence number, if
+    /// any.
     fn open(dir: &Path) -> Result<(Self, Option<u64>)> {
         let path = dir.join(ANCHOR_FILE);
         let options = OpenOptions::new().read(true).write(true).create(true).truncate(false).clone();
@@ -345,39 +354,40 @@ impl Anchor {
     }
 }
 
-/// Opens the database and verifies every page of it. A new one is made under another name first: one
-/// that was half made when the process died would never open again.
+/// Opens the database and verifies every page.
+///
+/// A new database is created under a temporary name, because a partially created one could never be opened after a
+/// crash.
 fn open_database(dir: &Path, anchored: Option<u64>) -> Result<Database> {
     let path = dir.join(DATABASE_FILE);
-    if !path.try_exists().map_err(file("look for the database"))? {
+    if !path.try_exists().map_err(file("check whether the database exists"))? {
         if anchored.is_some() {
             return Err(StoreError::Corrupt(format!("its database {DATABASE_FILE} is missing")));
         }
         let making = dir.join(format!("{DATABASE_FILE}.new"));
         match fs::remove_file(&making) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(file("remove a half made database")(error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(file("remove a partially created database")(error)),
             _ => {}
         }
         Database::create(&making)?.close()?;
-        fs::rename(&making, &path).map_err(file("name the new database"))?;
-        // The names of both files must outlive a power cut, as their content does.
-        File::open(dir).and_then(|folder| folder.sync_all()).map_err(file("sync the folder"))?;
+        fs::rename(&making, &path).map_err(file("rename the new database"))?;
+        // Sync the directory, so that the entries of both files survive a power failure.
+        File::open(dir).and_then(|folder| folder.sync_all()).map_err(file("sync the directory"))?;
     }
     Ok(redb::Builder::new().set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).open(path)?)
 }
 
-/// Refuses a database that lacks commits which were finished.
+/// Rejects a database that is missing completed commits.
 fn check_sequence(sequence: Option<u64>, anchored: Option<u64>) -> Result<()> {
     match (sequence.unwrap_or(0), anchored.unwrap_or(0)) {
         (found, expected) if found < expected => {
-            Err(StoreError::Corrupt(format!("the database ends at commit {found} but commit {expected} was finished")))
+            Err(StoreError::Corrupt(format!("the database ends at commit {found} but commit {expected} was completed")))
         }
         _ => Ok(()),
     }
 }
 
-/// Under which name a record stands; part of what its checksum covers, so that a record in the wrong
-/// place is as damaged as one with the wrong bytes.
+/// The key of a record. The checksum covers it, so that a record under the wrong key is detected as corrupt.
 #[derive(Clone, Copy)]
 enum Key<'k> {
     Slot(&'k str),
@@ -393,7 +403,7 @@ impl Display for Key<'_> {
     }
 }
 
-/// Encodes a value and puts the checksum of key and value before it.
+/// Encodes a value and prepends the checksum of its key and bytes.
 fn seal<T: Serialize>(key: Key<'_>, value: &T) -> Result<Vec<u8>> {
     let mut record =
         postcard::to_extend(value, vec![0; CRC_BYTES]).map_err(|source| StoreError::Encode { what: key.to_string(), source })?;
@@ -402,7 +412,7 @@ fn seal<T: Serialize>(key: Key<'_>, value: &T) -> Result<Vec<u8>> {
     Ok(record)
 }
 
-/// Decodes what [`seal`] made, unless a bit of it has changed.
+/// Verifies the checksum and decodes a record written by [`encode_record`].
 fn unseal<T: DeserializeOwned>(key: Key<'_>, record: &[u8]) -> Result<T> {
     let damaged = |why: &str| StoreError::Corrupt(format!("{key}: {why}"));
     let (crc, value) = record.split_at_checked(CRC_BYTES).ok_or_else(|| damaged("shorter than its checksum"))?;

@@ -1,4 +1,4 @@
-//! Tests of the log: openraft's own storage suite, recovery, refusals, damage.
+//! Tests of the Raft log: openraft's storage suite, recovery, rejected input and corruption.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -18,7 +18,7 @@ use crate::consensus::state_machine::{StateMachine, Types};
 use crate::consensus::store::Store;
 use crate::consensus::{Consensus, ConsensusError, ConsensusOptions, MAX_BATCH_BYTES, MAX_ENTRY_BYTES, Machine, Member};
 
-/// Counts how often each text was added.
+/// A state machine that counts how often each string was added.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Tally(BTreeMap<String, u64>);
 
@@ -29,7 +29,7 @@ enum Change {
     Undecodable(Opaque),
 }
 
-/// Encodes and never decodes.
+/// A value that can be encoded but always fails to decode.
 #[derive(Debug, Clone, Serialize)]
 struct Opaque;
 
@@ -50,7 +50,7 @@ impl Machine for Tally {
                 *count += 1;
                 *count
             }
-            Change::Panic | Change::Undecodable(_) => panic!("told to"),
+            Change::Panic | Change::Undecodable(_) => panic!("requested by the test"),
         }
     }
 
@@ -220,10 +220,10 @@ async fn a_panic_in_the_machine_stops_the_log_and_says_so() {
     assert!(matches!(log.read(|_| ()).await.unwrap_err(), ConsensusError::Stopped { .. }));
     assert!(matches!(log.snapshot().await.unwrap_err(), ConsensusError::Stopped { .. }));
     log.shutdown().await.unwrap();
-    // The entry is in the log: every start meets it again, says so, and gives the folder back.
+    // The entry is in the log, so every start replays it, reports the panic and unlocks the directory.
     for _ in 0..2 {
         let error = refusal(options(dir.path())).await;
-        assert!(error.to_string().contains("the machine panicked"), "{error}");
+        assert!(error.to_string().contains("the state machine panicked"), "{error}");
     }
 }
 
@@ -236,11 +236,11 @@ async fn an_orderly_shutdown_is_not_fatal_and_ends_other_handles() {
     assert!(matches!(other.propose(add("a")).await.unwrap_err(), ConsensusError::Stopped { .. }));
     assert!(matches!(other.read(|_| ()).await.unwrap_err(), ConsensusError::Stopped { .. }));
     assert!(tokio::time::timeout(Duration::from_millis(50), fatal).await.is_err());
-    // The folder is free again although a handle is left.
+    // The directory is unlocked even though a handle still exists.
     open(dir.path()).await.shutdown().await.unwrap();
 }
 
-/// The files of a member after some work, once as a crash leaves them and once after a shutdown.
+/// Returns two images of a state directory after some writes: as a crash would leave it, and after a graceful shutdown.
 async fn images() -> [BTreeMap<String, Vec<u8>>; 2] {
     let dir = tempfile::tempdir().unwrap();
     let log = Consensus::<Tally>::open(ConsensusOptions { snapshot_after: 15, ..options(dir.path()) }).await.unwrap();
@@ -259,7 +259,7 @@ fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     entries.map(|entry| (entry.file_name().into_string().unwrap(), fs::read(entry.path()).unwrap())).collect()
 }
 
-/// Opens an image; the state in it, or why it was refused.
+/// Opens a disk image and returns its state.
 async fn try_image(image: &BTreeMap<String, Vec<u8>>) -> Result<Tally, ConsensusError> {
     let dir = tempfile::tempdir().unwrap();
     image.iter().for_each(|(name, bytes)| fs::write(dir.path().join(name), bytes).unwrap());
@@ -291,11 +291,11 @@ async fn a_flipped_bit_is_detected_or_harmless() {
                 }
             }
         }
-        assert!(refused > 10, "{refused} refused, {harmless} harmless");
+        assert!(refused > 10, "{refused} detected, {harmless} harmless");
     }
 }
 
-/// Bits to flip: the flags in the header, a spread over it and both commit slots, a spread over the rest.
+/// Returns the bits to flip: the header flags, a sample of the header and both commit slots, and a sample of the rest.
 fn places(bytes: &[u8]) -> Vec<usize> {
     let flags = (72..80).filter(|bit| bit / 8 < bytes.len());
     let header = (0..bytes.len().min(320)).step_by(7);
@@ -312,7 +312,7 @@ async fn lost_commits_and_missing_files_are_detected() {
         match damage {
             "truncated" => damaged.get_mut("log.redb").unwrap().truncate(8192),
             "older" => {
-                // A database that is whole and valid, but of an earlier day.
+                // A valid database that is older than the anchor.
                 let [crashed, _] = images().await;
                 let dir = tempfile::tempdir().unwrap();
                 let log = open(dir.path()).await;
@@ -327,10 +327,10 @@ async fn lost_commits_and_missing_files_are_detected() {
         let error = try_image(&damaged).await.unwrap_err();
         assert!(matches!(error, ConsensusError::Corrupt { .. }), "{damage}: {error}");
     }
-    // A process that died while it made the database leaves the half under another name.
+    // A crash during creation leaves a partial database under the temporary name.
     let half = BTreeMap::from([("anchor".to_string(), vec![]), ("log.redb.new".to_string(), vec![0; 9999])]);
     assert_eq!(try_image(&half).await.unwrap(), Tally::default());
-    // Without its anchor the database itself is still whole.
+    // The database is still usable without its anchor.
     let mut without = image.clone();
     without.remove("anchor");
     assert_eq!(try_image(&without).await.unwrap().0.len(), 41);

@@ -1,4 +1,4 @@
-//! Where time went, as people's programs get it: the `work` of the result object, and of a job under way.
+//! Timing report: the `work` field of a job's JSON result, which is also available while the job runs.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use sheaf_records::job_result::{PhaseTiming, StepTiming, WorkerSkew, WorkerTimin
 
 use crate::account::{Account, StepTotals, WorkerAccount};
 
-/// One entry a phase, in the order in which they ran.
+/// Returns one entry per phase, in execution order.
 pub fn work(accounts: &[(String, Account)]) -> Vec<PhaseTiming> {
     let mut phases: Vec<(&str, Account)> = Vec::new();
     for (phase, account) in accounts {
@@ -18,7 +18,7 @@ pub fn work(accounts: &[(String, Account)]) -> Vec<PhaseTiming> {
     phases.iter().map(|(phase, account)| entry(phase, account)).collect()
 }
 
-/// Seconds over all workers, each worker's own, how they differ, who was waited for, and what steps are made of.
+/// Summarizes a phase: totals, per-worker timings, skew, stragglers and the breakdown of step time.
 fn entry(phase: &str, account: &Account) -> PhaseTiming {
     let sum = |part: fn(&WorkerAccount) -> u64| account.workers.values().map(part).sum::<u64>();
     let contributed = |part: fn(&WorkerAccount) -> u64| -> BTreeMap<String, u64> {
@@ -71,7 +71,7 @@ fn of_steps(steps: &StepTotals) -> StepTiming {
     }
 }
 
-/// The least, the middle and the most that workers were busy.
+/// Returns the minimum, median and maximum busy time of the workers.
 fn skew(account: &Account) -> Option<WorkerSkew> {
     let mut busy: Vec<u64> = account.workers.values().map(WorkerAccount::busy_ns).collect();
     busy.sort_unstable();

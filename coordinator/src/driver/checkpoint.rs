@@ -1,12 +1,12 @@
-//! Checkpoints: everything to go on from, after some steps, as if nothing had happened.
+//! Training checkpoints, from which a stage resumes with bit-for-bit identical results.
 //!
 //! ```text
-//! step k ready ─▶ object in the store, whole ─▶ pointer in the log ─▶ the object before it goes
+//! step k ready ─▶ write the object ─▶ log the pointer ─▶ delete the previous object
 //! ```
 //!
-//! Small ones stand in the log itself. Objects lie below their job, so that two jobs never share one, and
-//! go with it. One that is missing or damaged is noticed by its hash: then the stage starts over, which
-//! gives the same bits, only later.
+//! Small checkpoints are stored inline in the log. Larger ones are objects in their job's directory, so that jobs never
+//! share one and it is deleted with the job. If an object is missing or fails its hash check, the stage restarts from
+//! the beginning, which takes longer but gives the same model.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -28,33 +28,33 @@ use crate::context::{Context, now};
 use crate::crash;
 use crate::host::Resume;
 
-/// Rises whenever older checkpoints could be misread.
+/// The checkpoint format version. Increase it whenever older checkpoints could be misread.
 const FORMAT: u32 = 2;
 
-/// How far a stage is: the step that comes next, the reports of all before it, and the newest state that was encoded.
+/// The progress of a stage: the next step, the reports of earlier steps, and the latest serialized state.
 #[derive(Debug, Clone, Default)]
 pub struct Position {
-    /// The step that comes next.
+    /// The number of the next step.
     pub step: u64,
-    /// How the run went so far.
+    /// The reports of the completed steps.
     pub reports: Vec<Vec<Report>>,
-    /// What a checkpoint can be made of; often of an earlier step.
+    /// The latest serialized state, which is often from an earlier step.
     pub snapshot: Option<Snapshot>,
 }
 
-/// Everything to go on from, before one step.
+/// Everything needed to resume a stage at one step.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Snapshot {
-    /// The step that comes next.
+    /// The number of the next step.
     pub step: u64,
-    /// The state before it, encoded.
+    /// The serialized state before that step.
     pub state: Arc<Vec<u8>>,
-    /// How the run went before it.
+    /// The reports of the earlier steps.
     pub reports: Vec<Vec<Report>>,
 }
 
 impl Position {
-    /// A step has ended with this report, if it gave one; true if the state before the next one came with it.
+    /// Records a completed step and its report, if any. Returns `true` if `state` provided a new snapshot.
     pub fn advance(&mut self, step: u64, state: Option<Vec<u8>>, report: &[Report]) -> bool {
         self.step = step;
         if !report.is_empty() {
@@ -66,8 +66,10 @@ impl Position {
     }
 }
 
-/// When the next checkpoint is due. A stage's thread asks at every step and encodes its state only then; the keeper
-/// says when that one is written. There is never more than one on its way.
+/// Decides when the next checkpoint is due.
+///
+/// The stage thread polls it after every step and serializes its state only when a checkpoint is due. The
+/// [`CheckpointWriter`] reports when the write has finished. At most one checkpoint is in flight.
 #[derive(Debug)]
 pub struct Due {
     every: Duration,
@@ -82,14 +84,16 @@ struct Times {
 }
 
 impl Due {
-    /// One that counts from now.
+    /// Creates a schedule whose first interval starts now.
     pub fn new(every: Duration) -> Self {
         let now = Instant::now();
         Self { every, times: Mutex::new(Times { saved: now, stepped: now, busy: false }) }
     }
 
-    /// A step has ended: whether another one like it would take the unsaved work beyond the time allowed. After
-    /// `true` it is not asked for again before [`Due::done`].
+    /// Returns whether to checkpoint after the step that just ended.
+    ///
+    /// A checkpoint is due if another step of the same length would make the unsaved work exceed the interval. After
+    /// returning `true`, it returns `false` until [`Self::mark_written`] is called.
     pub fn take(&self) -> bool {
         let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
         let took = times.stepped.elapsed();
@@ -99,14 +103,14 @@ impl Due {
         due
     }
 
-    /// The checkpoint is written, or cannot be.
+    /// Records that the checkpoint write has finished, successfully or not.
     fn done(&self) {
         let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
         (times.saved, times.busy) = (Instant::now(), false);
     }
 }
 
-/// What stands before the state in a stored checkpoint.
+/// The header that precedes the state in a stored checkpoint.
 #[derive(Debug, Serialize, Deserialize)]
 struct Head {
     format: u32,
@@ -126,7 +130,7 @@ fn encode(snapshot: Snapshot) -> Vec<u8> {
 fn decode(bytes: &[u8]) -> Result<Resume, String> {
     let (head, state) = postcard::take_from_bytes::<Head>(bytes).map_err(|e| format!("it cannot be read: {e}"))?;
     if (head.format, head.numeric_version) != (FORMAT, NUMERIC_VERSION) {
-        return Err("another version of the program wrote it".to_owned());
+        return Err("it was written by another version of Sheaf".to_owned());
     }
     Ok(Resume { step: head.step, state: Some(state.to_vec()), reports: head.reports })
 }
@@ -139,7 +143,7 @@ fn location(context: &Context, job: &JobId, hash: &str) -> String {
     format!("{}/{hash}", folder(context, job))
 }
 
-/// Reads a checkpoint. The error says, for people, why it cannot be used.
+/// Reads a checkpoint. The error is a user-facing explanation of why it cannot be used.
 pub async fn load(context: &Context, job: &JobId, record: &CheckpointRecord) -> Result<Resume, String> {
     match &record.state {
         Pointer::Inline(bytes) => decode(bytes),
@@ -148,7 +152,7 @@ pub async fn load(context: &Context, job: &JobId, record: &CheckpointRecord) -> 
             let bytes = retry::store(|| context.stores.get(&location)).await;
             let bytes = bytes.map_err(|e| sheaf_records::fault::chain(&e))?;
             if hash_bytes(&bytes) != *hash {
-                return Err(format!("{location} is damaged: its content has another hash"));
+                return Err(format!("{location} is corrupt: its content does not match its hash"));
             }
             decode(&bytes)
         }
@@ -159,7 +163,7 @@ pub async fn load(context: &Context, job: &JobId, record: &CheckpointRecord) -> 
 pub async fn forget(context: &Context, job: &JobId) {
     let folder = folder(context, job);
     if let Err(error) = retry::store(|| context.stores.delete_folder(&folder)).await {
-        warn!(%job, folder, %error, "checkpoints are left behind");
+        warn!(%job, folder, %error, "could not delete the job's checkpoints");
     }
 }
 
@@ -168,12 +172,12 @@ pub struct Keeper {
     context: Context,
     stage: Stage,
     due: Option<Arc<Due>>,
-    /// The object that the log names now.
+    /// The hash of the checkpoint object that the log currently points to.
     named: Option<String>,
 }
 
 impl Keeper {
-    /// A keeper of a stage that goes on from `from`, if it goes on.
+    /// Creates a writer. `from` is the checkpoint that the stage resumes from, if any.
     pub fn new(context: Context, stage: Stage, due: Option<Arc<Due>>, from: Option<&CheckpointRecord>) -> Self {
         let named = match from.map(|record| &record.state) {
             Some(Pointer::Object { hash, .. }) => Some(hash.clone()),
@@ -182,7 +186,7 @@ impl Keeper {
         Self { context, stage, due, named }
     }
 
-    /// Writes a checkpoint of every state that the stage's thread encoded. Ends only with a fault of the log.
+    /// Writes a checkpoint for each state that the stage thread serializes. Returns only if writing to the log fails.
     pub async fn keep(mut self, mut position: watch::Receiver<Position>) -> Fault {
         while position.changed().await.is_ok() {
             let Some(snapshot) = position.borrow_and_update().snapshot.clone() else { continue };
@@ -190,13 +194,13 @@ impl Keeper {
                 Ok(()) => {}
                 Err(Trouble::Log(fault)) => return fault.context("write checkpoint"),
                 Err(Trouble::Store(why)) => {
-                    // The job can do without, as long as nothing else happens; a later step tries again.
-                    warn!(job = %self.stage.job, stage = self.stage.number, why, "a checkpoint cannot be written; more work than usual would be lost");
+                    // The job can continue without this checkpoint. A later step tries again.
+                    warn!(job = %self.stage.job, stage = self.stage.number, why, "could not write a checkpoint; a coordinator failure would lose more work than usual");
                 }
             }
             self.due.iter().for_each(|due| due.done());
         }
-        // The stage keeps no position, or its reply is on its way.
+        // The stage does not use checkpoints, or it has ended and its reply is about to arrive.
         std::future::pending().await
     }
 
@@ -229,19 +233,19 @@ impl Keeper {
     async fn remove(&self, hash: &str) {
         let location = location(&self.context, &self.stage.job, hash);
         if let Err(error) = retry::store(|| self.context.stores.delete(&location)).await {
-            warn!(location, %error, "a superseded checkpoint is left behind until its job ends");
+            warn!(location, %error, "could not delete a superseded checkpoint; it will be removed when the job ends");
         }
     }
 }
 
-/// Why a checkpoint was not written.
+/// The reason why a checkpoint was not written.
 enum Trouble {
     Store(String),
     Log(Fault),
 }
 
-/// Time between checkpoints unless told otherwise: what a lost leader costs at most, or one step if that
-/// takes longer.
+/// The default time between checkpoints. A leader failure loses at most this much work, or one step if that takes
+/// longer.
 pub const CHECKPOINT_EVERY: Duration = Duration::from_secs(5);
 
 #[cfg(test)]

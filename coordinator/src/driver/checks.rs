@@ -1,5 +1,7 @@
-//! Checks of a job: rows of other tables are prepared first, then everything is counted and judged, and of what is broken the
-//! first rows are fetched.
+//! Data quality checks of a job.
+//!
+//! The driver first prepares any other tables that the checks read. It then computes the statistics, evaluates each
+//! check, and fetches example rows for failed checks.
 
 use sheaf_dataflow::checks::{self, CheckOutcome, Known, Planned, Rows};
 use sheaf_dataflow::dataset::Dataset;
@@ -12,10 +14,10 @@ use sheaf_records::fault::Fault;
 
 use super::{Driver, Part, phases};
 
-/// Broken checks of which rows are shown: each takes a pass.
+/// The maximum number of failed checks for which example rows are fetched. Each one needs a pass over the data.
 const LOOKED_AT: usize = 10;
 
-/// Runs the checks of a job over its prepared rows and other tables; what they came to, in the order of the job.
+/// Runs a job's checks over its prepared rows and other tables. Returns the outcomes in job file order.
 pub async fn run(driver: &mut Driver, job: &Job, planned: &plan::Planned, dataset: &Dataset) -> Result<Vec<CheckOutcome>, Fault> {
     if job.checks.is_empty() {
         return Ok(Vec::new());
@@ -56,7 +58,7 @@ pub async fn run(driver: &mut Driver, job: &Job, planned: &plan::Planned, datase
     Ok(outcomes)
 }
 
-/// The dates at which rows are made again.
+/// Returns the past dates at which the look-ahead check recomputes the rows.
 async fn dates(
     driver: &mut Driver,
     job: &Job,
@@ -74,7 +76,7 @@ async fn dates(
     Ok(dates)
 }
 
-/// Counts what some checks look at; of at most so many broken ones rows are fetched.
+/// Evaluates a group of checks, and fetches example rows for at most `examples_left` failed ones.
 async fn judge(
     driver: &mut Driver,
     planned: &Planned<'_>,
@@ -91,7 +93,7 @@ async fn judge(
             looks -= 1;
             let (value, _) = phases::measure(driver, dataset, request, false).await?;
             let examples: ExamplesOutput =
-                serde_json::from_value(value).map_err(|e| Fault::internal(format!("read the rows that break a check: {e}")))?;
+                serde_json::from_value(value).map_err(|e| Fault::internal(format!("read the rows that fail a check: {e}")))?;
             judged.outcome.examples = Some(examples).filter(|examples| !examples.rows.is_empty());
         }
         outcomes.push((judged.at, judged.outcome));

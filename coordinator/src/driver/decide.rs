@@ -1,5 +1,7 @@
-//! Calibration and threshold of a model of two classes, by predictions for rows that were held out: its own for the validation rows, or
-//! where it has trained on all rows those of the models of the folds, together.
+//! Probability calibration and decision threshold tuning for binary classifiers.
+//!
+//! Both are fitted on held-out predictions: the model's own predictions for the validation split or, with
+//! cross-validation, the pooled out-of-fold predictions.
 
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::measures::Own;
@@ -29,7 +31,9 @@ struct Decision {
     chosen: Option<Chosen>,
 }
 
-/// Gives the model what the job wants chosen for it; and what the result says of that, null if nothing.
+/// Fits the calibration and threshold that the job requests and adds them to the model.
+///
+/// Returns their summary for the job result, if the job requests either.
 pub async fn run(
     driver: &mut Driver,
     job: &Job,
@@ -100,7 +104,8 @@ fn subjects<'a>(views: &'a [View], models: &'a [(Pipeline, Model)]) -> Vec<Subje
     views.iter().zip(models).map(|(view, (pipeline, model))| Subject { view, pipeline, model }).collect()
 }
 
-/// The threshold that the validation rows of these models choose together, or why they choose none.
+/// Chooses a threshold from the pooled validation predictions of these models. The inner error explains why none could
+/// be chosen.
 pub async fn threshold(
     lane: &mut Lane<'_>,
     rule: &Threshold,

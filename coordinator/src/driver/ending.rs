@@ -1,4 +1,5 @@
-//! The end of a job: settled once, written into the log, told to the engine and to who watches.
+//! Job completion: stores the result, logs the outcome, deletes temporary files, and notifies the scheduler and
+//! watchers.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ use crate::crash;
 use crate::event_loop::{Input, Stop};
 use crate::joblog;
 
-/// Ends a job.
+/// Completes a job with the given result.
 pub async fn end(context: &Context, job: &JobId, result: Result<Finish, Stop>) {
     let (outcome, mut ended) = match settle(context, result).await {
         Ok(settled) => settled,
@@ -30,7 +31,7 @@ pub async fn end(context: &Context, job: &JobId, result: Result<Finish, Stop>) {
     store_log(context, job).await;
     crash::point("before-end");
     if let Err(fault) = context.propose(Entry::JobEnded { job: job.clone(), outcome, now: now() }).await {
-        error!(%job, error = %fault, "the job's end is not in the log");
+        error!(%job, error = %fault, "could not record the job's end in the log");
         ended = failed(fault.context("record the job's end")).1;
     }
     context.metrics.job_ended(job, &ended.state);
@@ -38,25 +39,25 @@ pub async fn end(context: &Context, job: &JobId, result: Result<Finish, Stop>) {
     clean(context, job).await;
     context.events.send(Input::Event(Event::JobEnded { job: job.clone() }));
     context.feeds.of(job).send(Watch::Ended(ended));
-    // Once more, with its last line.
+    // Store the job log again, now including its final line.
     store_log(context, job).await;
 }
 
-/// Removes what a job needed only while it ran.
+/// Deletes the checkpoints and intermediate data of a job.
 async fn clean(context: &Context, job: &JobId) {
     checkpoint::forget(context, job).await;
     for kind in ["prepared", "exchange"] {
         let area = join(&context.base, &format!("jobs/{job}/{kind}"));
         if let Err(error) = retry::store(|| context.stores.delete_folder(&area)).await {
-            warn!(%job, area, %error, "what the job wrote on its way is left behind");
+            warn!(%job, area, %error, "could not delete the job's intermediate data");
         }
     }
     if let Err(error) = release(context, job).await {
-        warn!(%job, %error, "the store takes the job for a running one until the coordinator starts again");
+        warn!(%job, %error, "could not mark the job as ended in the store; it counts as running until the coordinator restarts");
     }
 }
 
-/// Tells cleaners all that is still needed of a job whose end is in the log.
+/// Updates the garbage collection roots of a job whose end is logged, and removes its running marker.
 async fn release(context: &Context, job: &JobId) -> Result<(), Fault> {
     let record = context.read(|jobs| jobs.0.jobs.get(job).cloned()).await?;
     let Some(JobRecord { spec, state: JobState::Ended(outcome), .. }) = record else { return Ok(()) };
@@ -69,18 +70,19 @@ async fn release(context: &Context, job: &JobId) -> Result<(), Fault> {
     context.registry.shelf().remove(&format!("jobs/{job}/{RUNNING}")).await
 }
 
-/// Removes what jobs left that an earlier leader ended without coming so far.
+/// Deletes the temporary files of jobs that a previous leader ended but did not clean up.
 pub async fn sweep(context: Context, ended: BTreeSet<JobId>) {
-    // A cluster for one run has none, and its store may hold thousands of others.
+    // An embedded cluster has no ended jobs in its log, and its store may hold thousands of other jobs, so skip the
+    // listing.
     if ended.is_empty() {
         return;
     }
     let jobs = join(&context.base, "jobs");
     let objects = match context.stores.list(&jobs).await {
         Ok(objects) => objects,
-        Err(error) => return warn!(jobs, error = %Fault::from(error), "what ended jobs may have left is not looked for"),
+        Err(error) => return warn!(jobs, error = %Fault::from(error), "could not list the store to clean up after ended jobs"),
     };
-    // Older programs did not say what a job needs.
+    // Older releases did not write garbage collection roots, so jobs without them are cleaned up too.
     let told: BTreeSet<&str> = objects.iter().filter_map(|object| object.strip_suffix(NEEDS)?.rsplit('/').nth(1)).collect();
     let left = |object: &String| {
         let mut parts = object.rsplit_once("/jobs/")?.1.split('/');
@@ -91,18 +93,19 @@ pub async fn sweep(context: Context, ended: BTreeSet<JobId>) {
     };
     let jobs: BTreeSet<JobId> = objects.iter().filter_map(left).collect();
     for job in jobs {
-        info!(%job, "removing what the job left");
+        info!(%job, "removing the job's leftover files");
         clean(&context, &job).await;
     }
 }
 
-/// A job whose log lines cannot be stored has ended all the same.
+/// Stores the job log. A failure is only logged, and does not change the job's outcome.
 async fn store_log(context: &Context, job: &JobId) {
     if let Err(fault) = joblog::store(context, job).await {
         warn!(%job, error = %fault, "the job's log lines cannot be stored");
     }
 }
 
+/// Stores the job's result, and returns its outcome for the log and its final event for watchers.
 async fn settle(context: &Context, result: Result<Finish, Stop>) -> Result<(Outcome, v1::JobEnded), Fault> {
     let mut ended = v1::JobEnded::default();
     match result {

@@ -1,5 +1,7 @@
-//! A job with an existing model: its rows are prepared and checked, the model is measured and scores; nothing is trained
-//! and nothing is published.
+//! Evaluation and scoring with an existing model.
+//!
+//! The job's rows are prepared and checked, and the model is evaluated, monitored or used for scoring. Nothing is
+//! trained or published.
 
 use sheaf_dataflow::view::View;
 use sheaf_job::Job;
@@ -12,7 +14,7 @@ use super::measuring::Rows;
 use super::run::{self, Report};
 use super::{Driver, Finish, checks, limits, monitor, phases, predict, stages};
 
-/// Takes the job through its phases.
+/// Runs all phases of the job.
 pub async fn run(driver: &mut Driver, existing: &Existing) -> Result<Finish, Fault> {
     let (job, model) = (&existing.job, &existing.model);
     let planned = phases::pin(driver, job).await?;
@@ -48,8 +50,9 @@ pub async fn run(driver: &mut Driver, existing: &Existing) -> Result<Finish, Fau
     Ok(Finish { result, broken })
 }
 
-/// What measuring an existing model reads; without `labels` its features alone. The job may call target and weight by
-/// other names than the model's own job did.
+/// Returns the encoded view for evaluating an existing model. Without `labels`, it contains only the features.
+///
+/// The target and weight columns may have different names than in the job that trained the model.
 pub fn evaluated(job: &Job, artifact: &Artifact, labels: bool) -> View {
     let mut view = View::features(job, &artifact.pipeline);
     if !labels {

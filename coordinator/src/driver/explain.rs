@@ -1,5 +1,5 @@
-//! What features mean to the final model: how much worse it is with each of them shuffled (Breiman 2001), and how its predictions depend
-//! on the most important ones.
+//! Model explanations: permutation feature importance (Breiman 2001) and partial dependence on the most important
+//! features.
 
 use serde_json::json;
 use sheaf_dataflow::measures::Own;
@@ -20,25 +20,26 @@ use super::Driver;
 use super::lane::Lane;
 use super::measuring::{Rows, Subject, request};
 
-/// Values of all drawn rows, about; and the fewest and most rows.
+/// The approximate number of values (rows times features) in the sample.
 const VALUES: usize = 1 << 18;
+/// The minimum and maximum number of sampled rows.
 const ROWS: (usize, usize) = (256, 2_000);
-/// Features whose dependence is shown where the job names none.
+/// The number of features that get a partial dependence curve if the job names none.
 const SHOWN: usize = 6;
 
-/// The places of the features whose dependence the job names.
+/// Returns the indices of the features listed in `evaluate.explain.dependence`.
 pub fn named(job: &Job, schema: &Schema) -> Result<Vec<usize>, JobError> {
     let place = |name: &String| {
         schema.features.iter().position(|feature| feature.name == *name && !feature.kind.is_sparse()).ok_or_else(|| {
             let names = schema.features.iter().filter(|feature| !feature.kind.is_sparse()).map(|feature| feature.name.as_str());
-            JobError::at("evaluate.explain.dependence", format!("`{name}` is no number or category among the features"))
-                .hint(meant(name, names, "there are"))
+            JobError::at("evaluate.explain.dependence", format!("`{name}` is not a numeric or categorical feature of the model"))
+                .hint(meant(name, names, "available features:"))
         })
     };
     job.evaluate.explain.iter().flat_map(|wanted| &wanted.dependence).map(place).collect()
 }
 
-/// What the result says of the features over a segment; null if the job does not ask.
+/// Computes the explanation on a data split, if the job requests one.
 pub async fn run(
     driver: &mut Driver,
     job: &Job,
@@ -70,11 +71,13 @@ async fn explain(
     let lots = Some(question.view.add(Beside::Lot(None)));
     let params =
         json!({"segment": segment, "seed": job.seed, "most": (VALUES / schema.features.len().max(1)).clamp(ROWS.0, ROWS.1)});
-    let donors: Sample = lane.ask(request("draw rows", sample::NAME, question.view.clone(), params)).await?;
+    // The sampled rows supply the permuted values, and are also the background rows for partial dependence.
+    let donors: Sample = lane.ask(request("sample rows", sample::NAME, question.view.clone(), params)).await?;
     let drawn = donors.shard(schema);
     question.asked = Assessment { lots, seed: job.seed, repeats: wanted.repeats, donors, ..question.asked };
     let assessed: Assessed = lane.ask(question.request()).await?;
 
+    // The importance of a feature is the mean worsening of the metric when that feature is permuted.
     let sign = if metric.higher_is_better { 1.0 } else { -1.0 };
     let loss = |shuffled: &Measured| Some(sign * (assessed.models[0].value(metric.name)? - shuffled.value(metric.name)?) + 0.0);
     let of =

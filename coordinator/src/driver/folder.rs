@@ -1,5 +1,7 @@
-//! Folders that a job writes, here or in an object store: what becomes of the rows of a dataset, a Parquet file per chunk of
-//! shards, in canonical order. They are written once, through any failure.
+//! Output writing: writes the rows of a dataset to a local directory or an object store.
+//!
+//! Each chunk of shards becomes one Parquet file, in canonical order. The output is committed exactly once, even across
+//! failures.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -22,30 +24,30 @@ use crate::crash;
 use crate::event_loop::Ended;
 use crate::host::Product;
 
-/// A folder to be written.
+/// The destination of an output.
 pub struct Target<'a> {
-    /// Where it is.
+    /// The location of the directory.
     pub to: &'a str,
-    /// What becomes of rows that are there.
+    /// The write mode, which determines what happens to existing rows.
     pub mode: Mode,
-    /// What a folder becomes that is not there yet.
+    /// The format to use if the directory does not exist yet.
     pub format: Option<Format>,
-    /// Who may replace it.
+    /// The identity of the writer, which determines whether it may replace an existing output.
     pub writer: String,
-    /// The phase that writes it.
+    /// The name of the phase that writes the output.
     pub phase: &'a str,
-    /// What the phase is about, for people.
+    /// The detail shown next to the phase name.
     pub detail: &'a str,
 }
 
-/// A folder that was written.
+/// A committed output.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Written {
-    /// Where it is.
+    /// The location of the output.
     pub path: String,
-    /// Rows in it.
+    /// The number of rows written.
     pub rows: u64,
-    /// What was counted of them, if they are watched and were written by this leader.
+    /// The monitoring counts, if the rows are monitored and this leader wrote them.
     #[serde(skip)]
     pub tally: Option<Tally>,
 }
@@ -70,7 +72,7 @@ impl StagedOutput {
     }
 }
 
-/// Writes a folder as a phase of its own.
+/// Writes an output as a separate phase.
 pub async fn write(driver: &mut Driver, dataset: &Dataset, rows: Rows, target: &Target<'_>) -> Result<Written, Fault> {
     if let Some(written) = driver.enter(target.phase, target.detail).await? {
         return Ok(written);
@@ -83,7 +85,7 @@ pub async fn write(driver: &mut Driver, dataset: &Dataset, rows: Rows, target: &
         writer: target.writer.clone(),
         token: driver.job.0.clone(),
     };
-    // An earlier leader may have come as far as the folder, and not to the journal.
+    // A previous leader may have committed the output without journaling the phase.
     let written = match place.written(&stores).await? {
         Some((path, rows)) => Written { path, rows, tally: None },
         None => run(driver, dataset, rows, &place).await?,
@@ -112,18 +114,18 @@ async fn run(driver: &mut Driver, dataset: &Dataset, rows: Rows, place: &output:
     let files: Vec<_> = phases::outputs::<Vec<output::StagedFile>>(&ended)?.into_iter().flatten().collect();
     let rows: u64 = files.iter().map(|file| file.rows).sum();
     if rows != dataset.rows() {
-        return Err(Fault::internal(format!("{rows} rows were written, {} were prepared", dataset.rows())));
+        return Err(Fault::internal(format!("{rows} rows were written, but {} were prepared", dataset.rows())));
     }
     let output = driver.staged.replace(None).ok_or_else(|| Fault::internal("the output was discarded before its commit"))?;
     Ok(Written { path: output.commit(files).await?, rows, tally: tally(&ended)? })
 }
 
-/// Scores rows for what is counted of them, and writes nothing.
+/// Scores the rows to collect monitoring counts, without writing anything.
 pub async fn watch(driver: &mut Driver, dataset: &Dataset, rows: Rows) -> Result<Tally, Fault> {
     let chunks = chunks(dataset.boundaries(), dataset.shards());
     let plan = StagePlan::tasks(chunks.len() as u32 - 1);
     let ended = driver.stage(plan, Work::Write { dataset: dataset.clone(), rows, chunks, to: None }, false).await?;
-    tally(&ended)?.ok_or_else(|| Fault::internal("nothing was counted of watched rows"))
+    tally(&ended)?.ok_or_else(|| Fault::internal("no monitoring counts were collected for the monitored rows"))
 }
 
 fn tally(ended: &Ended) -> Result<Option<Tally>, Fault> {
@@ -131,7 +133,9 @@ fn tally(ended: &Ended) -> Result<Option<Tally>, Fault> {
     Ok(decode_outputs(bytes)?.into_iter().find_map(|output| output.tally))
 }
 
-/// The rows with the unit that their times need, and their columns.
+/// Chooses the timestamp unit of the output, and returns the rows to write with their schema.
+///
+/// Timestamps are converted to microseconds if a pass over the data shows that this loses no precision.
 async fn as_written(driver: &mut Driver, dataset: &Dataset, rows: Rows) -> Result<(Rows, SchemaRef), Fault> {
     let stores = &driver.context.stores;
     let read = Reader::open(Arc::new(dataset.clone()), stores.clone(), rows.inputs()).await?.schema();
@@ -148,7 +152,8 @@ async fn as_written(driver: &mut Driver, dataset: &Dataset, rows: Rows) -> Resul
     })
 }
 
-/// First shard of each file and, last, the number of shards: a file per load unit with rows of its own.
+/// Returns the first shard of each output file, followed by the number of shards. There is one file per load unit that
+/// starts a shard.
 pub fn chunks(mut boundaries: Vec<u32>, shards: u32) -> Vec<u32> {
     if boundaries.first() != Some(&0) {
         boundaries.insert(0, 0);

@@ -1,5 +1,7 @@
-//! Cross-validation: for each fold of the training rows a model of the others, with features fitted anew, and measured on the
-//! fold's own rows. Folds are stages side by side over the same encoded columns.
+//! K-fold cross-validation.
+//!
+//! For each fold, the features and the model are fitted on the other folds and evaluated on the held-out rows. Folds
+//! run as concurrent stages over the same encoded columns.
 
 use std::collections::BTreeMap;
 
@@ -20,26 +22,26 @@ use super::measuring::Rows;
 use crate::account::Account;
 use crate::validate::task_of;
 
-/// What the models of the folds came to, each list by fold.
+/// The results of cross-validation. Each list has one element per fold.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Folds {
     rows: Vec<u64>,
-    /// Rounds or steps of training.
+    /// The number of training rounds or steps.
     iterations: Vec<u32>,
-    /// Where each begins, in a split by time.
+    /// The start time of each fold, for a time-based split.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     from: Vec<String>,
-    /// Metrics by name; without a value where one is not defined.
+    /// The metric values by name. An undefined value is `None`.
     metrics: BTreeMap<String, Vec<Option<f64>>>,
-    /// Why a metric has no value, by name.
+    /// The reason why a metric is undefined, by metric name.
     undefined: BTreeMap<String, String>,
-    /// Documents of the models, where they are kept.
+    /// The hashes of the stored fold models. They are stored only if a calibration or threshold is fitted from them.
     #[serde(default)]
     pub models: Vec<String>,
 }
 
 impl Folds {
-    /// Of the first folds of a job.
+    /// Collects the results of a job's first `results.len()` folds.
     pub fn of(job: &Job, tested: Vec<Tested>) -> Self {
         let from = (0..tested.len() as u32).filter_map(|fold| begins(job, fold)).collect();
         let mut out = Self { from, ..Self::default() };
@@ -61,39 +63,40 @@ impl Folds {
         out
     }
 
-    /// What results and limits call them: a single one is the validation rows of a search.
+    /// Returns the split name used in results and thresholds. A single fold is the validation split of a search.
     pub fn segment(&self) -> &'static str {
         if self.rows.len() == 1 { Segment::Validation.name() } else { FOLDS }
     }
 
-    /// Mean over the folds; none where one of them has no value.
+    /// Returns the mean of a metric over the folds, or `None` if it is undefined in any fold.
     pub fn mean(&self, metric: &str) -> Option<f64> {
         mean(self.metrics.get(metric)?)
     }
 
-    /// The means by metric, as segments have their values.
+    /// Returns the mean of every metric.
     pub fn means(&self) -> MetricValues {
         self.metrics.iter().map(|(name, values)| (name.clone(), mean(values))).collect()
     }
 
-    /// Why metrics have no mean.
+    /// Returns the reasons why metrics are undefined.
     pub fn undefined(&self) -> &BTreeMap<String, String> {
         &self.undefined
     }
 
-    /// Rows that were tested.
+    /// Returns the total number of held-out rows.
     pub fn rows(&self) -> u64 {
         self.rows.iter().sum()
     }
 
-    /// Rounds that the final model is trained for where the folds stopped by their own rows: their mean.
+    /// Returns the mean number of rounds. If the folds used early stopping, the final model is trained for this many
+    /// rounds.
     pub fn rounds(&self) -> u64 {
         let sum: u64 = self.iterations.iter().map(|n| u64::from(*n)).sum();
         let folds = self.iterations.len().max(1) as u64;
         ((sum + folds / 2) / folds).max(1)
     }
 
-    /// What the result object says of them.
+    /// Returns the summary for the job result.
     pub fn summary(&self) -> CrossValidation {
         let of = |values: &Vec<Option<f64>>| FoldMetric { mean: mean(values), std: deviation(values), values: values.clone() };
         CrossValidation {
@@ -114,7 +117,7 @@ fn deviation(values: &[Option<f64>]) -> Option<f64> {
     mean_and_deviation(values).map(|(_, deviation)| deviation)
 }
 
-/// Tests what is to be trained on every fold of the job, if it has any.
+/// Cross-validates the learner, if the job has folds.
 pub async fn validate(
     driver: &mut Driver,
     job: &Job,
@@ -143,7 +146,7 @@ pub async fn validate(
     Ok(Some(folds))
 }
 
-/// Where a fold begins, in a split by time.
+/// Returns the start time of a fold in a time-based split.
 fn begins(job: &Job, fold: u32) -> Option<String> {
     let Some(Split::Time(split)) = &job.split else { return None };
     Some(written_time(split.round_up(split.past(fold)?.bounds?.validation[0])))
@@ -170,7 +173,7 @@ async fn test(
     Ok((tested, lane.account))
 }
 
-/// Adds the folds to what a result says of segments.
+/// Adds the cross-validation results to the job result.
 pub fn tell(folds: &Folds, result: &mut JobResult) {
     let segment = folds.segment();
     result.metrics.get_or_insert_default().insert(segment.to_owned(), folds.means());

@@ -1,4 +1,5 @@
-//! Models that are tested on rows which neither they nor their features have seen: those of a fold, or the validation rows.
+//! Holdout evaluation: evaluates models on a fold or on the validation split, which neither the model nor its features
+//! were fitted on.
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -19,20 +20,20 @@ use super::lane::Lane;
 use super::measuring::{Rows, Subject, request};
 use super::{decide, run};
 
-/// What a model came to.
+/// The result of training one model and evaluating it on held-out rows.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Tested {
     pub iterations: u32,
-    /// It could not have won, and was not trained to its end.
+    /// Whether training was pruned because the trial could not beat the best one so far.
     #[serde(default)]
     pub gave_up: bool,
     pub measured: Measured,
     pub warnings: Vec<String>,
-    /// The document with its features and itself, where a threshold or a calibration is still to be chosen by it.
+    /// The hash of the stored pipeline and model, if a threshold or calibration will be fitted from them.
     pub model: Option<String>,
 }
 
-/// A job as one of its folds sees it; without folds there is the one of the validation rows.
+/// A job with one fold held out. Without folds, the validation split is held out.
 pub struct HeldOut {
     job: Job,
     fold: Option<u32>,
@@ -41,7 +42,7 @@ pub struct HeldOut {
 impl HeldOut {
     pub fn new(job: &Job, fold: u32) -> Self {
         match (&job.split, job.folds()) {
-            // By time a fold is a past date: the same job with another split.
+            // In a time-based split, a fold is the same job with its split moved to an earlier date.
             (Some(Split::Time(split)), Some(_)) => {
                 Self { job: Job { split: split.past(fold).map(Split::Time), ..job.clone() }, fold: None }
             }
@@ -53,7 +54,7 @@ impl HeldOut {
         View { held_out: self.fold, ..View::features(&self.job, pipeline) }
     }
 
-    /// Fits the features without the rows that are held out; the target is as it was found over all rows.
+    /// Fits the features without the held-out rows. `target` is the target specification that was fitted on all rows.
     pub async fn features(&self, lane: &mut Lane<'_>, rows: &Rows<'_>, target: Option<&TargetSpec>) -> Result<Pipeline, Fault> {
         let mut fitting =
             Fitting::new(&self.job, &rows.planned.schema).map_err(Fault::job)?.without_fold(self.fold, target.cloned());
@@ -63,7 +64,7 @@ impl HeldOut {
         Ok(fitting.pipeline())
     }
 
-    /// Trains and measures one learner, or several of one [`path::family`] in the same passes.
+    /// Trains and evaluates one learner, or several learners of one regularization path in shared passes.
     pub async fn test(
         &self,
         lane: &mut Lane<'_>,
@@ -108,7 +109,9 @@ impl HeldOut {
         Ok(fitted.into_iter().map(|fitted| Fitted { model: fitted.model.with_target_transform(transform), ..fitted }).collect())
     }
 
-    /// Each model at the threshold that the job would choose for it by these rows: at 0.5 a good model of a rare class finds nothing.
+    /// Evaluates each model at the decision threshold that the job would choose for it on these rows.
+    ///
+    /// A fixed threshold of 0.5 would make a good model of a rare class predict no positives.
     async fn measure(
         &self,
         lane: &mut Lane<'_>,
@@ -133,6 +136,7 @@ impl HeldOut {
             Subject { view, pipeline, model: &models[0] }.question(Segment::Validation, metrics.to_vec(), &rows.own);
         question.asked.models = models;
         let Assessed { models: mut measured, .. } = lane.ask(question.request()).await?;
+        // If no threshold could be chosen for a model, its threshold-dependent metrics are undefined.
         for (at, why) in refusals {
             measured[at].metrics.extend(by_threshold.iter().map(|name| ((*name).clone(), None)));
             measured[at].undefined.extend(by_threshold.iter().map(|name| ((*name).clone(), why.clone())));

@@ -1,5 +1,7 @@
-//! What a finished phase leaves for who goes on after it: its result, and all that the job's own result
-//! object says about it, so that a job that was interrupted tells the same as one that was not.
+//! Phase journal for crash recovery.
+//!
+//! Each finished phase stores its result, warnings and timings, so that a resumed job reports the same result as an
+//! uninterrupted one.
 
 use std::collections::BTreeMap;
 
@@ -9,32 +11,32 @@ use sheaf_cluster::id::Millis;
 
 use crate::account::Account;
 
-/// A phase's document.
+/// The stored document of a finished phase.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Journalled<T> {
-    /// What it gave.
+    /// The result of the phase.
     pub value: T,
-    /// Warnings that came up in it.
+    /// The warnings that the phase produced.
     pub warnings: Vec<String>,
-    /// What its stages cost.
+    /// The timings of its stages.
     pub accounts: Vec<(String, Account)>,
-    /// How long it took.
+    /// The duration of the phase.
     pub seconds: f64,
 }
 
-/// What an earlier leader logged of the phases, by number.
+/// The phases that a previous leader logged, by phase number.
 #[derive(Debug, Default)]
 pub struct Journal {
     phases: BTreeMap<u32, PhaseRecord>,
 }
 
 impl Journal {
-    /// The journal of a job.
+    /// Creates a journal from a job's phase records.
     pub fn new(phases: BTreeMap<u32, PhaseRecord>) -> Self {
         Self { phases }
     }
 
-    /// The document of a phase that has finished.
+    /// Returns the document hash of a finished phase.
     pub fn document(&self, phase: u32) -> Option<&String> {
         self.phases.get(&phase)?.finished.as_ref().map(|finished| &finished.document)
     }
@@ -44,12 +46,12 @@ impl Journal {
         self.phases.get(&phase).map(|record| record.name.as_str())
     }
 
-    /// When a phase was entered that has not finished.
+    /// Returns the start time of a phase that was entered but has not finished.
     pub fn entered(&self, phase: u32) -> Option<Millis> {
         self.phases.get(&phase).filter(|record| record.finished.is_none()).map(|record| record.entered)
     }
 
-    /// Phases that have finished.
+    /// Returns the number of finished phases.
     pub fn finished(&self) -> usize {
         self.phases.values().filter(|record| record.finished.is_some()).count()
     }

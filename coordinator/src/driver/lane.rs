@@ -1,5 +1,6 @@
-//! Stages one after the other beside those of other lanes. Their numbers do not depend on who is faster, so that a job that is taken up
-//! again finds its checkpoints.
+//! Concurrent stages within a phase. A *lane* is a sequence of stages that runs concurrently with other lanes.
+//!
+//! Stage numbers do not depend on which lane is faster, so that a resumed job finds its checkpoints.
 
 use std::time::Instant;
 
@@ -11,36 +12,37 @@ use sheaf_records::fault::Fault;
 use super::{Driver, phases};
 use crate::account::Account;
 
-/// Lanes at once: workers keep for each what its learner keeps of every row.
+/// The maximum number of concurrent lanes. It bounds memory use, because workers hold a learner's per-row state for
+/// each lane.
 pub const AT_ONCE: usize = 4;
 
-/// A lane over the rows of a dataset.
+/// A sequence of stages over one dataset.
 pub struct Lane<'a> {
     pub driver: &'a Driver,
     dataset: &'a Dataset,
     next: u32,
     every: u32,
-    /// What its stages have cost.
+    /// The summed timings of the lane's stages.
     pub account: Account,
 }
 
 impl<'a> Lane<'a> {
-    /// The lane with the stages `first`, `first + every` ….
+    /// Creates a lane with the stage numbers `first`, `first + stride`, and so on.
     pub fn new(driver: &'a Driver, dataset: &'a Dataset, first: u32, every: u32) -> Self {
         Self { driver, dataset, next: first, every, account: Account::default() }
     }
 
-    /// The only lane of a phase.
+    /// Creates the only lane of a phase.
     pub fn alone(driver: &'a Driver, dataset: &'a Dataset) -> Self {
         Self::new(driver, dataset, driver.stage, 1)
     }
 
-    /// What a program says of the rows.
+    /// Runs a distributed algorithm over the rows and returns its result.
     pub async fn ask<T: DeserializeOwned>(&mut self, request: FitRequest) -> Result<T, Fault> {
         self.run(request, false).await
     }
 
-    /// The same of one that takes long enough for checkpoints.
+    /// Runs a distributed algorithm like [`Self::compute`], but with checkpoints.
     pub async fn train<T: DeserializeOwned>(&mut self, request: FitRequest) -> Result<T, Fault> {
         self.run(request, true).await
     }
@@ -57,7 +59,7 @@ impl<'a> Lane<'a> {
 }
 
 impl Driver {
-    /// Books what the lanes of the open phase have cost. Their times overlap: what they took together is the phase's.
+    /// Records the timings of the current phase's lanes. Lanes overlap, so the wall-clock time is taken from the phase.
     pub(super) fn book(&mut self, mut account: Account) {
         let began = self.open_phase.as_ref().map_or_else(Instant::now, |open| open.began);
         account.wall_ns = began.elapsed().as_nanos() as u64;

@@ -1,4 +1,4 @@
-//! Signs that a model's test flatters it, from what a job has computed anyway. No row is read here.
+//! Data leakage warnings. The heuristics use statistics that the job has already computed, and read no rows.
 
 use sheaf_job::{Job, Roles, Split};
 use sheaf_learn::metrics::{MetricsOutput, telling};
@@ -9,21 +9,24 @@ use sheaf_records::artifact::Artifact;
 use super::folds::Folds;
 use super::scrutiny;
 
-/// Values below which a column is taken for a category.
+/// A column with fewer distinct values is treated as a category rather than an entity id.
 const ENTITIES: u64 = 50;
-/// Training rows of an entity, on average. What has more is rather a shop or a product, which new rows will have as well.
+/// The mean number of training rows per entity that triggers the warning.
+///
+/// An id with more rows is more likely a shop or a product, which will also occur in new data.
 const ROWS_EACH: std::ops::RangeInclusive<f64> = 1.5..=10.0;
-/// What honest models hardly reach, and the rows from which on it is no luck.
+/// A score that models rarely reach without leakage.
 const TOO_GOOD: f64 = 0.999;
+/// The number of held-out rows from which such a score is unlikely to be chance.
 const TESTED: u64 = 200;
 
-/// Warns of the first identifier whose rows a random split parts.
+/// Returns a warning for the first id column whose entities a random split would divide between training and test.
 pub fn entity(job: &Job, columns: &[ColumnProfile]) -> Option<String> {
     let Roles { target, group, query, categorical, .. } = &job.columns;
     if !matches!(job.split, Some(Split::Random { .. })) || group.is_some() || query.is_some() {
         return None;
     }
-    // Rows are drawn by their key: those of one key stay together.
+    // The split hashes the key, so rows with the same key stay together.
     let is_key = |name: &String| job.columns.key == std::slice::from_ref(name);
     let is_meant = |name: &String| is_key(name) || target.as_ref() == Some(name) || categorical.contains(name);
     let each = |column: &ColumnProfile| column.rows.saturating_sub(column.missing) as f64 / column.distinct as f64;
@@ -31,8 +34,7 @@ pub fn entity(job: &Job, columns: &[ColumnProfile]) -> Option<String> {
     let column = named.find(|column| column.distinct >= ENTITIES && ROWS_EACH.contains(&each(column)))?;
     let (name, rows) = (&column.name, each(column));
     Some(format!(
-        "one `{name}` has about {rows:.0} training rows, and a random split tests by more of its rows: \
-         `split: {{by: group, column: {name}}}` tests by others; `sheaf data profile` tells more"
+        "possible leakage: each `{name}` has about {rows:.0} training rows, and a random split puts other rows of the same `{name}` in the test set; use `split: {{by: group, column: {name}}}` to keep them together, or run `sheaf data profile` for details"
     ))
 }
 
@@ -41,24 +43,23 @@ fn names_an_entity(name: &str) -> bool {
     lower.ends_with("_id") || lower.starts_with("id_") || name.ends_with("Id") || name.ends_with("ID")
 }
 
-/// Warns of a model that is all but never wrong on rows that it has not seen.
+/// Returns a warning if the model is almost perfect on held-out rows, which suggests target leakage.
 pub fn too_good(job: &Job, artifact: &Artifact, metrics: Option<&MetricsOutput>, folds: Option<&Folds>) -> Option<String> {
     let target = job.columns.target.as_ref()?;
     let (name, (segment, value)) =
         telling(artifact.model.task()).iter().find_map(|name| Some((name, held_out(name, metrics, folds)?)))?;
     (value >= TOO_GOOD).then(|| {
         let question = match foremost(artifact) {
-            Some(feature) => format!("most of it comes from `{feature}`: is that"),
-            None => "is every feature".to_owned(),
+            Some(feature) => format!("most of the split gain comes from `{feature}`; check that it is"),
+            None => "check that every feature is".to_owned(),
         };
         format!(
-            "{segment}.{name} is {value:.4}; {question} known before the answer is? \
-             `sheaf data profile … --target {target}` names columns that alone tell it"
+            "possible target leakage: {segment}.{name} is {value:.4}; {question} known before the target is, and run `sheaf data profile … --target {target}` to find columns that predict the target on their own"
         )
     })
 }
 
-/// A metric of enough rows that did not train, and what they are called.
+/// Returns the name of a held-out split with enough rows, and the value of the metric on it.
 fn held_out(name: &str, metrics: Option<&MetricsOutput>, folds: Option<&Folds>) -> Option<(&'static str, f64)> {
     let measured = metrics.and_then(|metrics| {
         let segment = scrutiny::last(metrics).filter(|segment| *segment != Segment::Train)?.name();
@@ -71,7 +72,7 @@ fn held_out(name: &str, metrics: Option<&MetricsOutput>, folds: Option<&Folds>) 
     })
 }
 
-/// The feature whose splits gained more than all others together.
+/// Returns the feature that accounts for more than half of the total split gain.
 fn foremost(artifact: &Artifact) -> Option<String> {
     let all = artifact.model.kind().importances(&artifact.pipeline.schema)?;
     let total: f64 = all.values().map(|importance| importance.gain).sum();

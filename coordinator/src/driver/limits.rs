@@ -1,4 +1,5 @@
-//! Limits beside what was measured. A metric that has no value breaks its limit.
+//! Metric thresholds: compares the evaluated metrics with `evaluate.limits`. An undefined metric violates its
+//! threshold.
 
 use sheaf_job::{Baseline, Job, Limit};
 use sheaf_learn::metrics::assess::Values;
@@ -8,10 +9,11 @@ use sheaf_records::job_result::LimitResult;
 use super::run::Report;
 use super::scrutiny::{Scrutiny, Seen};
 
-/// Broken limits that a message names.
+/// The maximum number of violations listed in the error message.
 const NAMED: usize = 20;
 
-/// Notes every limit in the report, one for each slice; gives what is broken.
+/// Evaluates every threshold, per slice, and adds the outcomes to the report. Returns a message that lists the
+/// violations, if any.
 pub fn judge(job: &Job, report: &mut Report) -> Option<String> {
     let mut broken = Vec::new();
     for limit in &job.evaluate.limits {
@@ -29,7 +31,7 @@ pub fn judge(job: &Job, report: &mut Report) -> Option<String> {
     (!broken.is_empty()).then(|| broken.join("\n"))
 }
 
-/// The slices that a limit is judged for; `None` is the limit as a whole.
+/// Returns the slices that a threshold applies to. `None` means that it is evaluated once rather than per slice.
 fn slices(limit: &Limit, scrutiny: &Scrutiny) -> Vec<Option<Values>> {
     let all = scrutiny.segments.get(&limit.segment).and_then(|seen| seen.slices.get(&limit.slice.join(",")));
     let large = all.into_iter().flatten().filter(|(_, measured)| Some(measured.rows) >= limit.min_rows);
@@ -48,14 +50,15 @@ fn value(limit: &Limit, slice: Option<&Values>, seen: Option<&Seen>, scrutiny: &
     }
 }
 
-/// What the result says of a limit, and the message if it is broken.
+/// Evaluates one threshold. Returns its entry for the job result, and a message if it is violated.
 fn one(limit: &Limit, slice: Option<&Values>, Report { metrics, folds, scrutiny, .. }: &Report) -> (LimitResult, Option<String>) {
     let own = match folds.as_ref().filter(|folds| folds.segment() == limit.segment) {
         _ if !limit.slice.is_empty() => value(limit, slice, scrutiny.segments.get(&limit.segment), scrutiny),
         Some(folds) => folds.mean(&limit.metric),
         None => metrics.as_ref().and_then(|metrics| *metrics.segments.get(&limit.segment)?.get(&limit.metric)?),
     };
-    // The tighter one of a number and another model, and the name of that model.
+    // Returns the tighter of the fixed bound and the baseline model's bound, with the baseline's name if that one is
+    // tighter.
     let bound = |number: Option<f64>, baseline: &Option<Baseline>, sign: f64| {
         let theirs = baseline.as_ref().and_then(|baseline| {
             let other = scrutiny.baselines.get(&baseline.model)?;
@@ -70,19 +73,19 @@ fn one(limit: &Limit, slice: Option<&Values>, Report { metrics, folds, scrutiny,
     let columns = slice.map_or_else(|| limit.slice.clone(), |values| limit.slice.iter().zip(values).map(pair).collect());
     let name = Limit { slice: columns, ..limit.clone() }.name();
     let mut told = LimitResult { name: name.clone(), value: own, min, max, passed, model: None };
-    let found = own.map_or_else(|| "has no value".to_owned(), |v| format!("is {v:.6}"));
+    let found = own.map_or_else(|| "is undefined".to_owned(), |v| format!("is {v:.6}"));
     let wanted: Vec<String> =
         [min.map(|m| format!("at least {m}")), max.map(|m| format!("at most {m}"))].into_iter().flatten().collect();
-    let mut complaint = format!("limit {name}: it {found}");
+    let mut complaint = format!("limit {name} is violated: the value {found}");
     if !wanted.is_empty() {
-        complaint += &format!(", it must be {}", wanted.join(" and "));
+        complaint += &format!(", but it must be {}", wanted.join(" and "));
     }
     if let Some(model) = below.or(above) {
-        complaint += &format!(", by {model}");
+        complaint += &format!(", based on {model}");
         told.model = Some(model);
     }
     if own.is_none() && slice.is_some() {
-        complaint += "; `min_rows` leaves small slices out";
+        complaint += "; set `min_rows` to skip small slices";
     }
     (told, (!passed).then_some(complaint))
 }

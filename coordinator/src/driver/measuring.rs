@@ -1,4 +1,4 @@
-//! What is asked of the rows where a model is measured or its threshold is chosen. It runs nothing.
+//! Request builders for model evaluation and threshold tuning. Nothing in this module runs a stage.
 
 use serde_json::{Value, json};
 use sheaf_dataflow::dataset::Dataset;
@@ -14,7 +14,7 @@ use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::shard::Segment;
 use sheaf_records::fault::Fault;
 
-/// The prepared rows of a job, and its own measures over them.
+/// The prepared rows of a job, with the job's custom metrics planned against them.
 pub struct Rows<'a> {
     pub planned: &'a Planned,
     pub dataset: &'a Dataset,
@@ -27,7 +27,7 @@ impl<'a> Rows<'a> {
     }
 }
 
-/// A model with the view of its features.
+/// A model to evaluate, with its feature pipeline and encoded view.
 #[derive(Clone, Copy)]
 pub struct Subject<'a> {
     pub view: &'a View,
@@ -35,21 +35,23 @@ pub struct Subject<'a> {
     pub model: &'a Model,
 }
 
-/// An assessment with its view; more may be asked of both.
+/// An assessment and the encoded view that it reads. Callers may extend both before building the request.
 pub struct Question {
     pub view: View,
     pub asked: Assessment,
 }
 
 impl Subject<'_> {
-    /// These metrics and measures over a segment.
+    /// Creates an assessment of the given built-in and custom metrics on a data split.
     pub fn question(self, segment: Segment, metrics: Vec<String>, own: &Own) -> Question {
         let mut view = self.view.clone();
         let asked = Assessment::of(self.model.task(), vec![self.model.clone()], view.outputs.len(), segment, metrics);
         Question { asked: Assessment { measures: own.add_to(&mut view, self.pipeline, self.model), ..asked }, view }
     }
 
-    /// The validation rows by their probability, with the terms of measures if there are any to choose by.
+    /// Creates a request for the distribution of predicted probabilities on the validation split.
+    ///
+    /// If `custom_metrics` is given, their terms are collected too, so that a threshold can optimize them.
     pub fn scores(self, own: Option<&Own>) -> FitRequest {
         let mut view = self.view.clone();
         let terms = own.map(|own| own.add_to(&mut view, self.pipeline, self.model).terms).unwrap_or_default();
@@ -63,7 +65,7 @@ impl Question {
     }
 }
 
-/// A program over all columns of a view.
+/// Creates a request that runs a distributed algorithm over all columns of a view.
 pub fn request(label: &str, program: &str, view: View, params: Value) -> FitRequest {
     FitRequest { label: label.to_owned(), program: ProgramSpec { name: program.to_owned(), params, schema: view.schema() }, view }
 }

@@ -1,5 +1,6 @@
-//! Drivers: a task per running job that takes it through its phases. What a phase gives is journalled,
-//! so that a new leader goes on behind the last one that finished.
+//! Job drivers: one asynchronous task per running job, which takes the job through its phases.
+//!
+//! The result of each phase is journaled, so that a new leader resumes after the last finished phase.
 
 pub mod account;
 pub mod checkpoint;
@@ -63,11 +64,12 @@ use self::checkpoint::{Due, Keeper, Position};
 use self::folder::StagedOutput;
 use self::journal::{Journal, Journalled};
 
-/// Stage numbers that one phase may take.
+/// The number of stage numbers reserved for each phase.
 const STAGES_PER_PHASE: u32 = 10_000;
 
-/// Starts and stops drivers as the loop orders, until the loop is gone. Dropped, it stops them all where
-/// they are: the log knows where to go on.
+/// Starts and stops drivers as the event loop commands, until the event loop ends.
+///
+/// Dropping this future aborts all drivers. Their jobs resume from the log at the next start.
 pub async fn supervise(context: Context, mut orders: mpsc::UnboundedReceiver<DriverOrder>) {
     let mut drivers = JoinSet::new();
     let mut stops: BTreeMap<JobId, oneshot::Sender<Stop>> = BTreeMap::new();
@@ -85,7 +87,7 @@ pub async fn supervise(context: Context, mut orders: mpsc::UnboundedReceiver<Dri
                 drivers.spawn(drive(context.clone(), job, stopped).instrument(span).boxed());
             }
             Some(DriverOrder::Stop(job, why)) => match stops.remove(&job) {
-                // A driver that has just ended by itself does not hear it, and need not.
+                // A driver that has just finished no longer receives the signal, which is harmless.
                 Some(stop) => drop(stop.send(why)),
                 None => ending::end(&context, &job, Err(why)).await,
             },
@@ -105,52 +107,52 @@ async fn drive(context: Context, job: JobId, stopped: oneshot::Receiver<Stop>) {
     ending::end(&context, &job, result).await;
 }
 
-/// What a driver ends with when the phases went through.
+/// The output of a driver that completed its phases.
 pub struct Finish {
-    /// The result object.
+    /// The JSON result of the job.
     pub result: JobResult,
-    /// A broken limit or check, which makes the job a failed one that still has a result.
+    /// The message of a violated threshold or failed check. If present, the job fails but still has a result.
     pub broken: Option<String>,
 }
 
-/// What a driver is at: a job plans and prepares rows of its own, and those that its model scores.
+/// The rows that a driver is working on. A job may plan and prepare several datasets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part {
     /// The job's own rows.
     Job,
-    /// Rows of another table that some of its checks are about, by a number.
+    /// The rows of another table that a group of checks reads, identified by the group number.
     Check(u32),
-    /// Rows that are scored when all else has succeeded.
+    /// The rows that are scored after all other phases have succeeded.
     Prediction,
-    /// Watched rows that have labels.
+    /// The monitored rows that have labels.
     Labels,
 }
 
-/// One job under way.
+/// The state of one running job.
 struct Driver {
     context: Context,
     job: JobId,
     now_ns: i64,
-    /// Fingerprint of the data that the order was checked against.
+    /// The fingerprint of the data that the request was validated against.
     data: String,
-    /// Fingerprint of the rows that the job is to score.
+    /// The fingerprint of the rows that the `predict` section scores.
     scored: Option<String>,
-    /// The model that training goes on from.
+    /// The model that training continues from.
     earlier: Option<ModelId>,
-    /// Why a trigger started it.
+    /// The trigger that submitted the job, and the reason why it fired.
     cause: Option<String>,
-    /// What is under way: the job itself, or its predictions.
+    /// The rows that the driver is currently working on.
     part: Part,
-    /// What an earlier leader logged.
+    /// The phases that a previous leader logged.
     journal: Journal,
-    /// Newest checkpoints of an earlier leader, by stage.
+    /// The latest checkpoints written by a previous leader, by stage number.
     checkpoints: BTreeMap<u32, CheckpointRecord>,
     phase: u32,
     stage: u32,
     open_phase: Option<OpenPhase>,
-    /// Seconds of each phase.
+    /// The duration of each finished phase, in seconds.
     seconds: Vec<(String, f64)>,
-    /// What stages cost, by phase.
+    /// The stage timings, each with the name of its phase.
     accounts: Vec<(String, Account)>,
     warnings: Vec<String>,
     /// The output that workers are writing.
@@ -158,13 +160,13 @@ struct Driver {
     work_writer: WorkWriter,
 }
 
-/// A phase under way.
+/// The phase that is currently running.
 struct OpenPhase {
     name: String,
     began: Instant,
-    /// Seconds since it was first entered, if an earlier leader did.
+    /// The seconds that elapsed between a previous leader entering the phase and `began`.
     before_s: f64,
-    /// Warnings and accounts that were there before it.
+    /// The numbers of warnings and stage timings that existed before the phase started.
     warnings: usize,
     accounts: usize,
 }
@@ -205,7 +207,7 @@ impl Driver {
         };
         if record.started.is_some() {
             let finished = driver.journal.finished();
-            driver.log("info", None, format!("the coordinator was restarted; the job goes on behind {finished} finished phases"));
+            driver.log("info", None, format!("the coordinator was restarted; resuming the job after {finished} finished phases"));
         }
         match (spec.order, spec.existing) {
             (Order::Run { .. }, Some(existing)) => existing::run(&mut driver, &existing).await,
@@ -214,7 +216,7 @@ impl Driver {
         }
     }
 
-    /// Folder for the shards that have to be written, below the store.
+    /// Returns the directory for materialized shards, relative to the store root.
     fn area(&self) -> String {
         let area = format!("jobs/{}/prepared", self.job);
         match self.part {
@@ -225,11 +227,12 @@ impl Driver {
         }
     }
 
+    /// Sends an event to the job's feed.
     fn show(&self, event: Watch) {
         self.context.feeds.of(&self.job).send(event);
     }
 
-    /// A line in the job's log, and for who watches.
+    /// Writes a line to the process log and to the job log.
     fn log(&self, level: &str, step: Option<u64>, text: String) {
         let phase = self.open_phase.as_ref().map_or_else(String::new, |open| open.name.clone());
         match level {
@@ -239,7 +242,7 @@ impl Driver {
         self.show(Watch::Log(v1::LogLine { level: level.to_owned(), phase, step, text, ..Default::default() }));
     }
 
-    /// A warning for the result and for who watches; the same text once.
+    /// Adds a warning to the result and sends it to watchers. Duplicates are ignored.
     fn warn(&mut self, text: impl Into<String>) {
         let text = text.into();
         if !self.warnings.contains(&text) {
@@ -248,7 +251,8 @@ impl Driver {
         }
     }
 
-    /// Enters a phase. If an earlier leader finished it, its document comes back.
+    /// Starts a phase. If a previous leader already finished it, returns its journaled result and moves on to the next
+    /// phase.
     async fn enter<T: DeserializeOwned>(&mut self, phase: &str, detail: &str) -> Result<Option<T>, Fault> {
         let phase = match self.part {
             Part::Prediction if phase != "score" => &format!("{phase} predictions"),
@@ -275,7 +279,7 @@ impl Driver {
         Ok(None)
     }
 
-    /// Journals what the open phase gave, with the warnings and costs that came up in it.
+    /// Journals the result of the current phase, together with the warnings and timings that it produced.
     async fn finish<T: Serialize>(&mut self, value: &T) -> Result<(), Fault> {
         let open = self.open_phase.as_ref().ok_or_else(|| Fault::internal("a phase was finished that was not entered"))?;
         let seconds = open.seconds();
@@ -290,7 +294,7 @@ impl Driver {
 
     fn leave(&mut self, seconds: f64) {
         self.phase += 1;
-        // Stage numbers belong to a phase, so that a resumed job numbers them alike.
+        // Each phase has its own range of stage numbers, so that a resumed job assigns the same numbers.
         self.stage = self.phase * STAGES_PER_PHASE;
         if let Some(open) = self.open_phase.take() {
             info!(seconds, "phase finished");
@@ -299,23 +303,24 @@ impl Driver {
         }
     }
 
-    /// Where the stage goes on, if a checkpoint of it can be used, and the record of that.
+    /// Loads the checkpoint of a stage and returns it with its log record. Without a usable checkpoint, the stage
+    /// starts from the beginning.
     async fn resume(&self, stage: &Stage) -> (Resume, Option<CheckpointRecord>) {
         let Some(record) = self.checkpoints.get(&stage.number).cloned() else { return Default::default() };
         match checkpoint::load(&self.context, &self.job, &record).await {
             Ok(resume) => {
-                self.log("info", Some(resume.step), format!("goes on from the checkpoint before step {}", resume.step));
+                self.log("info", Some(resume.step), format!("resuming from the checkpoint before step {}", resume.step));
                 (resume, Some(record))
             }
             Err(why) => {
                 let step = record.step;
-                self.log("warn", None, format!("the checkpoint before step {step} cannot be used, training starts over: {why}"));
+                self.log("warn", None, format!("the checkpoint before step {step} cannot be used, so training restarts from the beginning: {why}"));
                 (Resume::default(), None)
             }
         }
     }
 
-    /// Runs a stage to its end.
+    /// Runs the next stage to completion and records its timings.
     async fn stage(&mut self, plan: StagePlan, work: Work, checkpoints: bool) -> Result<Ended, Fault> {
         let number = self.stage;
         self.stage += 1;
@@ -328,7 +333,8 @@ impl Driver {
         self.open_phase.as_ref().map_or_else(String::new, |open| open.name.clone())
     }
 
-    /// Runs the stage of a number to its end, `beside` others or alone.
+    /// Runs the stage with the given number to completion. `is_concurrent` marks a stage that may overlap with others
+    /// of its phase.
     async fn run_stage(&self, number: u32, plan: StagePlan, work: Work, checkpoints: bool, beside: bool) -> Result<Ended, Fault> {
         let phase = self.phase_name();
         let stage = Stage { job: self.job.clone(), number };
@@ -357,7 +363,8 @@ impl Driver {
         tokio::select! {
             ended = ended => match ended {
                 Ok(ended) => ended,
-                // Only a loop that is gone answers nothing: the process ends, and the job goes on in the next.
+                // The reply is dropped only if the event loop has ended. The process is then exiting, and the job
+                // resumes after the restart.
                 Err(_) => std::future::pending().await,
             },
             fault = keeper.keep(positions) => Err(fault),
@@ -365,7 +372,7 @@ impl Driver {
     }
 }
 
-/// Closes a stage whose driver is stopped; closing one that has ended changes nothing.
+/// Closes a stage when its driver is stopped. Closing a stage that has already ended has no effect.
 struct CloseOnDrop {
     context: Context,
     stage: Stage,

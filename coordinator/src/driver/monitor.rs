@@ -1,4 +1,5 @@
-//! One look at the rows of a model at work: all of them beside those of training, and those with labels as test rows.
+//! Model monitoring: compares production rows with the training profile to detect drift, and evaluates the model on
+//! those that have labels.
 
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::plan::{Planned, plan};
@@ -16,7 +17,7 @@ use super::run::{self, Report};
 use super::{Driver, Finish, Part, evaluated, folder, limits, measuring, phases};
 use crate::validate::monitor::{labelled, watched};
 
-/// The rest of a job that monitors, behind its checks.
+/// Runs the phases of a monitoring job that follow its checks.
 pub async fn run(
     driver: &mut Driver,
     existing: &Existing,
@@ -29,7 +30,7 @@ pub async fn run(
     let job = labelled(existing, artifact, planned)?;
     let why_not = match &job {
         Some(job) => measure(driver, job, artifact, watcher.monitor.least_rows(), &mut report).await?,
-        None => Some("the rows have no labels; `--labels` names a table of them".to_owned()),
+        None => Some("the rows have no labels; pass a table of labels with `--labels`".to_owned()),
     };
     seen.notes.extend(why_not.map(|why| format!("quality is not measured: {why}")));
     let limits = std::mem::take(&mut report.limits);
@@ -39,7 +40,7 @@ pub async fn run(
     Ok(Finish { result, broken })
 }
 
-/// Judges what was counted of some rows; where that is not at hand, they are scored for it.
+/// Turns monitoring counts into an observation. If `tally` is `None`, the rows are scored first to collect the counts.
 pub async fn observe(
     driver: &mut Driver,
     watcher: &Watcher,
@@ -59,7 +60,7 @@ pub async fn observe(
     Ok(seen)
 }
 
-/// Measures the model over the rows that have labels, or says why not.
+/// Evaluates the model on the labeled rows. Returns the reason if evaluation is skipped.
 async fn measure(
     driver: &mut Driver,
     job: &Job,
@@ -72,7 +73,7 @@ async fn measure(
     let dataset = phases::bring(driver, job, &planned).await?;
     driver.part = Part::Job;
     if dataset.rows() < least {
-        return Ok(Some(format!("{} rows have labels, and `min_rows` is {least}", dataset.rows())));
+        return Ok(Some(format!("only {} rows have labels, but `min_rows` is {least}", dataset.rows())));
     }
     let rows = measuring::Rows::new(job, artifact.model.task(), &planned, &dataset)?;
     run::evaluate(driver, job, &rows, &evaluated(job, artifact, true), artifact, report).await?;
@@ -80,12 +81,14 @@ async fn measure(
     Ok(None)
 }
 
-/// Metrics, slices, fairness and limits of a result as part of an observation. A day without a fraud has no AUC, and is no alarm.
+/// Adds the metrics, slices, fairness metrics and threshold outcomes of a result to an observation.
+///
+/// An undefined metric produces a note rather than an alert: for example, a day without any fraud has no AUC.
 fn add_labelled(seen: &mut Observation, result: &JobResult, limits: &[LimitResult]) {
     let finite = |value: Option<f64>| value.filter(|value| value.is_finite());
     let mut add = |subject: &str, figures: &MetricValues| {
         for (name, value) in figures.iter().filter_map(|(name, value)| Some((name, finite(*value)?))) {
-            // What all rows say stays.
+            // A value that was computed over all rows takes precedence.
             seen.figures.entry(subject.to_owned()).or_default().entry(name.clone()).or_insert(value);
         }
     };
@@ -103,7 +106,7 @@ fn add_labelled(seen: &mut Observation, result: &JobResult, limits: &[LimitResul
     for limit in limits {
         let name = limit.name.trim_start_matches("test.").to_owned();
         match [limit.value, limit.min, limit.max].map(finite) {
-            [None, ..] => seen.notes.push(format!("{name} is not judged: it is not defined over the rows with labels")),
+            [None, ..] => seen.notes.push(format!("{name} was not checked: it is undefined on the labeled rows")),
             [value, min, max] => seen.limits.push(Verdict { name, value, min, max, p_value: None, passed: limit.passed }),
         }
     }

@@ -1,4 +1,5 @@
-//! Phases that training and prediction share: planning, counting, materialising, and stages over views.
+//! Phases and stages shared by training and prediction: planning, counting, materializing, and running algorithms over
+//! encoded views.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +27,7 @@ pub async fn pin(driver: &mut Driver, job: &Job) -> Result<Planned, Fault> {
     let planned = Box::pin(driver.context.plans.take_or_plan(job, &driver.context.stores, driver.now_ns)).await?;
     let fingerprint = planned.dataset.fingerprint();
     if fingerprint != driver.data {
-        let message = "input changed: the tables are not what they were when the job was accepted; submit it again";
+        let message = "input changed: the tables were modified after the job was accepted; submit it again";
         return Err(Fault::new(Kind::Data, message));
     }
     if known.is_none() {
@@ -38,14 +39,14 @@ pub async fn pin(driver: &mut Driver, job: &Job) -> Result<Planned, Fault> {
     Ok(planned)
 }
 
-/// Brings the planned rows into canonical shards; there must be some.
+/// Prepares the planned rows as canonical shards, and fails if there are no rows.
 pub async fn prepare(driver: &mut Driver, job: &Job, planned: &Planned) -> Result<Dataset, Fault> {
     let dataset = bring(driver, job, planned).await?;
     dataset.check_rows()?;
     Ok(dataset)
 }
 
-/// Brings the planned rows into canonical shards: counts what filters keep, writes what must be written.
+/// Prepares the planned rows as canonical shards, counting filtered rows or materializing them as the plan requires.
 pub async fn bring(driver: &mut Driver, job: &Job, planned: &Planned) -> Result<Dataset, Fault> {
     if let Some(dataset) = driver.enter::<Dataset>("prepare", "").await? {
         return Ok(dataset);
@@ -61,7 +62,7 @@ pub async fn bring(driver: &mut Driver, job: &Job, planned: &Planned) -> Result<
             let counts: Vec<u64> = outputs(&ended)?;
             match source.with_counts(counts) {
                 Counted::Ready(dataset) => dataset,
-                // There may be none where they are only looked at.
+                // An empty dataset needs no materialization. It is valid for checks and monitoring.
                 Counted::Materialise(dataset) if dataset.rows() == 0 => dataset,
                 Counted::Materialise(dataset) => {
                     if job.split.is_some() && job.columns.key.is_empty() {
@@ -90,17 +91,17 @@ async fn materialise(driver: &mut Driver, dataset: Dataset) -> Result<Dataset, F
     let area = join(&driver.context.base, &driver.area());
     let ended = driver.stage(StagePlan::one_task(), Work::Materialise { dataset, area }, false).await?;
     let mut written: Vec<Dataset> = outputs(&ended)?;
-    written.pop().ok_or_else(|| Fault::internal("writing the shards gave nothing"))
+    written.pop().ok_or_else(|| Fault::internal("the task that writes the shards returned no dataset"))
 }
 
-/// Has the query engine compute the rows and write them.
+/// Runs the query on the distributed query engine and writes its rows as shards.
 async fn compute(driver: &mut Driver, planned: &Planned, result_bytes: Option<u64>) -> Result<Dataset, Fault> {
     let copies = format!("jobs/{}/exchange/{}", driver.job, driver.phase);
     let (area, copies) = (join(&driver.context.base, &driver.area()), join(&driver.context.base, &copies));
     let preparing = Preparing { area, copies, partitions: None, result_bytes };
     let posted = driver.context.board.post(Owner::Job(driver.job.clone()));
     let (queries, mut waiting) = (driver.context.queries.seen_in(&posted.sight), false);
-    // By their lines, so that the stages of a query that starts over are told again.
+    // Deduplicate by log line rather than by stage, so that the stages of a restarted query are logged again.
     let mut logged = BTreeSet::new();
     let mut log_ended_stages = || {
         let ended = posted.sight.seen().stages.into_iter().filter(|s| matches!(s.state, StageState::Done | StageState::Stopped));
@@ -128,9 +129,9 @@ async fn compute(driver: &mut Driver, planned: &Planned, result_bytes: Option<u6
     Ok(prepared?)
 }
 
-/// Outputs of a stage of tasks, in task order.
+/// Returns the outputs of a stage of one-off tasks, in task order.
 pub fn outputs<T: DeserializeOwned>(ended: &Ended) -> Result<Vec<T>, Fault> {
-    let Product::Outputs(bytes) = &ended.product else { return Err(Fault::internal("a stage of tasks gave no outputs")) };
+    let Product::Outputs(bytes) = &ended.product else { return Err(Fault::internal("a stage of one-off tasks returned no outputs")) };
     let outputs = decode_outputs(bytes)?;
     outputs
         .into_iter()
@@ -138,7 +139,7 @@ pub fn outputs<T: DeserializeOwned>(ended: &Ended) -> Result<Vec<T>, Fault> {
         .collect()
 }
 
-/// Runs a program over a view of the dataset.
+/// Runs a distributed algorithm over an encoded view of the dataset.
 pub async fn measure(
     driver: &mut Driver,
     dataset: &Dataset,
@@ -149,7 +150,7 @@ pub async fn measure(
     measured(driver.stage(plan, work, checkpoints).await, &label)
 }
 
-/// A program over a view of the dataset as the work of a stage, and what it is called.
+/// Builds the plan, the specification and the label of a stage that runs a distributed algorithm.
 pub fn steps(dataset: &Dataset, request: FitRequest) -> (StagePlan, Work, String) {
     let sticky = u64::from_str_radix(&dataset.fingerprint()[..16], 16).ok();
     let plan = StagePlan::shards(dataset.shards(), dataset.boundaries(), sticky);
@@ -157,9 +158,9 @@ pub fn steps(dataset: &Dataset, request: FitRequest) -> (StagePlan, Work, String
     (plan, work, request.label)
 }
 
-/// The result of such a stage.
+/// Extracts the result of a stage that ran a distributed algorithm, and adds `label` as context to errors.
 pub fn measured(ended: Result<Ended, Fault>, label: &str) -> Result<(serde_json::Value, Ended), Fault> {
     let ended = ended.map_err(|fault| if fault.errors.is_empty() { fault.context(label) } else { fault })?;
-    let Product::Value(value) = &ended.product else { return Err(Fault::internal("a stage of steps gave no result")) };
+    let Product::Value(value) = &ended.product else { return Err(Fault::internal("a stage of iterative steps returned no result")) };
     Ok((value.clone(), ended))
 }

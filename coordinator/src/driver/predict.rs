@@ -1,4 +1,4 @@
-//! Scoring rows with a model, distributed: an order of its own, or the `predict` section of a job.
+//! Distributed batch prediction, for a standalone prediction request or the `predict` section of a job.
 
 use sheaf_job::{Job, PredictSection};
 use sheaf_records::fault::Fault;
@@ -11,7 +11,7 @@ use super::folder::{self, Target, Written};
 use super::{Driver, Finish, Part, account, monitor, phases};
 use crate::validate::load_artifact;
 
-/// Takes a prediction through its phases.
+/// Runs all phases of a prediction request.
 pub async fn run(driver: &mut Driver, order: &Predict) -> Result<Finish, Fault> {
     let (written, seen) = score(driver, order).await?;
     let mut result = JobResult {
@@ -25,8 +25,9 @@ pub async fn run(driver: &mut Driver, order: &Predict) -> Result<Finish, Fault> 
     Ok(Finish { result, broken })
 }
 
-/// Scores the rows of a job's `predict` section with its model; the job's result says so afterwards.
-/// Gives the limits of `monitor` that the rows break.
+/// Scores the rows of a job's `predict` section and updates the job result.
+///
+/// Returns a message if the rows violate a threshold in `monitor`.
 pub async fn section(
     driver: &mut Driver,
     job: &Job,
@@ -60,7 +61,7 @@ async fn score(driver: &mut Driver, order: &Predict) -> Result<(Written, Option<
     Ok((written, Some(seen)))
 }
 
-/// The finished phases with their seconds, as results tell them.
+/// Returns the finished phases and their durations, for the job result.
 pub fn phase_list(driver: &Driver) -> Vec<PhaseDuration> {
     driver.seconds.iter().map(|(name, seconds)| PhaseDuration { name: name.clone(), seconds: *seconds, rows: None }).collect()
 }

@@ -1,5 +1,7 @@
-//! What a model is trained on, and what it predicts for that: measured in passes that are made anyway, and kept beside
-//! the model.
+//! Training data profile: statistics of the training columns and of the model's predictions.
+//!
+//! The profile is computed in passes that the job makes anyway, and is stored with the model as the reference for drift
+//! detection.
 
 use std::collections::HashMap;
 
@@ -19,7 +21,7 @@ use sheaf_records::profile::TrainingProfile;
 
 use super::{Driver, phases};
 
-/// Looks at the prepared columns.
+/// Profiles the prepared columns.
 pub async fn columns(driver: &mut Driver, job: &Job, planned: &Planned, dataset: &Dataset) -> Result<ProfileOutput, Fault> {
     if let Some(profile) = driver.enter("profile", "").await? {
         return Ok(profile);
@@ -36,10 +38,10 @@ pub async fn columns(driver: &mut Driver, job: &Job, planned: &Planned, dataset:
     Ok(profile)
 }
 
-/// Gaps in the columns of a history that are told of.
+/// The maximum number of point-in-time feature columns listed in the note about missing values.
 const TOLD: usize = 5;
 
-/// Says where a history is empty: a shop was closed on the day of a lag, or a customer is new.
+/// Reports point-in-time (`history`) features with missing values, which occur when, for example, a customer is new.
 pub fn tell_gaps(driver: &Driver, job: &Job, profile: &ProfileOutput) {
     let made: Vec<&String> = job.tables.iter().flat_map(|table| &table.made).collect();
     let mut gaps: Vec<&ColumnProfile> = profile.columns.iter().filter(|c| c.missing > 0 && made.contains(&&c.name)).collect();
@@ -51,20 +53,20 @@ pub fn tell_gaps(driver: &Driver, job: &Job, profile: &ProfileOutput) {
         let percent = 100.0 * column.missing as f64 / column.rows.max(1) as f64;
         format!("{} in {percent:.1} % of the rows", column.name)
     };
-    let mut text = format!("no history: {}", gaps.iter().take(TOLD).map(share).collect::<Vec<_>>().join(", "));
+    let mut text = format!("missing history values: {}", gaps.iter().take(TOLD).map(share).collect::<Vec<_>>().join(", "));
     if gaps.len() > TOLD {
         text.push_str(&format!(", and {} more columns", gaps.len() - TOLD));
     }
     driver.show(Watch::Note(v1::Note { text }));
 }
 
-/// The training rows for which a job's model is asked.
+/// Returns the sample of training rows whose predictions are profiled.
 pub fn draw(job: &Job, dataset: &Dataset) -> Draw {
     profile::draw(job, dataset.rows())
 }
 
-/// Writes the profile of a model; gives the hash of its document. Predictions are made here where no measurement of the
-/// model has made them.
+/// Stores the training profile of a model and returns its document hash. Computes the predictions if evaluation has not
+/// already done so.
 pub async fn keep(
     driver: &mut Driver,
     job: &Job,

@@ -1,4 +1,7 @@
-//! The aliases of a model that was just published: one that it gets in any case, and one that it has to win.
+//! Model promotion: sets the aliases of a newly published model.
+//!
+//! `publish.alias` is set unconditionally. The alias in `publish.promote` moves only if the new model (the challenger)
+//! is significantly better than its current holder (the champion).
 
 use sheaf_dataflow::sql::at_work::made_otherwise;
 use sheaf_job::{Contest, Job};
@@ -12,7 +15,7 @@ use sheaf_records::registry::{Reason, Registry};
 use super::Driver;
 use super::scrutiny::Scrutiny;
 
-/// Moves them; gives what the result says of the contest, null where there is none.
+/// Sets the aliases. Returns the outcome of the promotion for the job result, if the job requests one.
 pub async fn aliases(
     driver: &Driver,
     job: &Job,
@@ -33,16 +36,16 @@ pub async fn aliases(
     let rival = scrutiny.baselines.get(alias);
     let difference = rival.filter(|rival| rival.segments.contains_key("test")).and_then(|rival| rival.differences.get(metric));
     let (mut promoted, mut why) = match rival {
-        None => (true, format!("there was no {alias} yet")),
-        Some(rival) if rival.model.version == Some(version) => (false, format!("it is {alias} already")),
+        None => (true, format!("no version had the alias {alias}")),
+        Some(rival) if rival.model.version == Some(version) => (false, format!("it already has the alias {alias}")),
         Some(rival) => match barred(registry, job, (name, version, alias), &rival.model).await? {
-            Some(why) => (false, format!("{why}; a person decides, by `sheaf models promote`")),
+            Some(why) => (false, format!("{why}; use `sheaf models promote` to promote it manually")),
             None => judge(contest, difference, &rival.model.pinned()),
         },
     };
     let instead_of = Some(rival.and_then(|rival| rival.model.version));
     if promoted && !registry.set_alias(name, alias, version, &Reason { instead_of, ..reason(&why) }).await? {
-        (promoted, why) = (false, format!("{alias} has moved since the two were compared"));
+        (promoted, why) = (false, format!("the alias {alias} was moved after the models were compared"));
     }
     let text = format!("{name}@{version} is {}promoted to {alias}: {why}", if promoted { "" } else { "not " });
     let rival = rival.map(|rival| rival.model.pinned());
@@ -56,7 +59,10 @@ pub async fn aliases(
     }))
 }
 
-/// Why no gain would count: somebody has taken this version back, or the rival was measured by columns that it does not know.
+/// Returns the reason why automatic promotion is not allowed, if any.
+///
+/// Either a user has rolled this version back, or the champion was evaluated on columns that are computed differently
+/// than in its own training.
 async fn barred(
     registry: &Registry,
     job: &Job,
@@ -67,26 +73,26 @@ async fn barred(
     let taken_back =
         history.iter().find(|change| change.alias == alias && change.reason.rollback && change.before == Some(version));
     if let Some(change) = taken_back {
-        return Ok(Some(format!("{} has rolled it back at {}", change.reason.by, change.at)));
+        return Ok(Some(format!("{} rolled it back at {}", change.reason.by, change.at)));
     }
     let record = registry.resolve(&rival.pinned()).await?;
     let inputs = Artifact::load(&registry.documents(), &rival.artifact, &rival.sha256).await?.pipeline.inputs;
     let other = made_otherwise(&record.job, job, inputs.iter().map(|(column, _)| column).chain(&record.job.columns.target));
     let other = other.filter(|_| record.imported.is_none());
     Ok(other.map(|column| {
-        format!("the SQL that makes `{column}` is not that of {}, which these rows may not do justice", rival.pinned())
+        format!("the SQL that computes `{column}` differs from that of {}, so the comparison may be unfair", rival.pinned())
     }))
 }
 
-/// Whether the new model less its rival is a gain for certain, and that in words.
+/// Returns whether the whole confidence interval of the improvement exceeds the required margin, with an explanation.
 fn judge(contest: &Contest, found: Option<&Difference>, rival: &str) -> (bool, String) {
     let Contest { metric, maximize, by, .. } = contest;
     let Some(Difference { difference, interval: [low, high], .. }) = found else {
-        return (false, format!("{metric} cannot be compared with that of {rival} over the test rows"));
+        return (false, format!("{metric} cannot be compared with that of {rival} on the test rows"));
     };
     let [gain, low, high] = if *maximize { [*difference, *low, *high] } else { [-difference, -high, -low] };
-    let side = if low > *by { "above" } else { "not all above" };
-    (low > *by, format!("it gains {gain:.4} in {metric} on {rival}, between {low:.4} and {high:.4}, {side} {by}"))
+    let side = if low > *by { "above" } else { "not entirely above" };
+    (low > *by, format!("it improves {metric} by {gain:.4} over {rival}; the confidence interval [{low:.4}, {high:.4}] is {side} {by}"))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A job file from accepted to published.
+//! Training pipeline: runs a job through all of its phases, from planning to publishing, and assembles the job result.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ use crate::crash;
 use crate::validate::sections::scoring_job;
 use crate::validate::{EARLY_STOPPING, stops_early, task_of};
 
-/// Takes a job through its phases.
+/// Runs all phases of a job.
 pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
     let submitted = job;
     let planned = phases::pin(driver, job).await?;
@@ -61,9 +61,10 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
     let earlier = earlier(driver).await?;
     let mut pipeline = fit(driver, "fit features", job, (&planned, &dataset), earlier.as_ref()).await?;
     let rows = &Rows::new(job, job.train.as_ref().map_or(Task::Regression, task_of), &planned, &dataset)?;
-    // A class that is not there need not wait for the training.
+    // Check the favorable class now, so that a wrong name fails before training.
     scrutiny::favours_positive(job, &pipeline.schema.classes)?;
     let (searched, mut job) = (job, job.clone());
+    // After a hyperparameter search, continue with the best candidate, and refit the features if they differ.
     if let Some(tuned) = Box::pin(tune::run(driver, searched, rows, pipeline.target.as_ref())).await? {
         job = searched.of_candidate(&tuned.winner)?;
         job.split = job.split.map(|split| if searched.refits() { split.joined() } else { split });
@@ -95,7 +96,7 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
     artifact.expected = trained.fitted.expected;
     report.decision = Box::pin(decide::run(driver, searched, rows, report.folds.as_ref(), &mut artifact)).await?;
     report.sha256 = artifact.sha256()?;
-    // What finds anomalies is measured only where there is a target all the same.
+    // An anomaly detector is evaluated only if the job has a target column.
     if artifact.pipeline.target.is_some() || artifact.model.task() == Task::Cluster {
         evaluate(driver, job, rows, &View::features(job, &artifact.pipeline), &artifact, &mut report).await?;
     }
@@ -103,6 +104,7 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
         driver.warn(warning);
     }
     let broken = limits::judge(job, &mut report);
+    // The model record stores the split as it was written, without the boundaries that were resolved from the data.
     let written = &Job { split: written.split.clone(), ..job.clone() };
     let mut finish = publish(driver, written, (&planned, &dataset), &artifact, report, broken).await?;
     if let (Some(section), None) = (&job.predict, &finish.broken) {
@@ -113,7 +115,8 @@ pub async fn run(driver: &mut Driver, job: &Job) -> Result<Finish, Fault> {
     Ok(finish)
 }
 
-/// What a result says of tables, split and feature steps. Reports are sent around, so it says no paths.
+/// Describes the tables, the split and the feature steps for the job result. It omits paths, because reports are often
+/// shared.
 fn recipe(job: &Job) -> TrainingRecipe {
     TrainingRecipe {
         tables: job.tables.iter().filter(|table| table.sql.is_none()).map(|table| table.name.clone()).collect(),
@@ -124,7 +127,7 @@ fn recipe(job: &Job) -> TrainingRecipe {
     }
 }
 
-/// The model that the job has just made, as its result names it.
+/// Returns the id of the model that the job has just trained.
 async fn model_of(driver: &Driver, artifact: &Artifact, result: &JobResult) -> Result<ModelId, Fault> {
     let model = result.model.get();
     Ok(ModelId {
@@ -136,17 +139,17 @@ async fn model_of(driver: &Driver, artifact: &Artifact, result: &JobResult) -> R
     })
 }
 
-/// What the result object is made of.
+/// The parts from which the job result is assembled.
 #[derive(Default)]
 pub struct Report {
     data: String,
     rows: u64,
-    /// What the checks came to.
+    /// The outcomes of the checks.
     pub checks: Vec<CheckOutcome>,
     profile: ProfileOutput,
     training: Option<TrainingSummary>,
     pub metrics: Option<MetricsOutput>,
-    /// Models that were tested on rows which the final one trains on.
+    /// The cross-validation results.
     pub folds: Option<Folds>,
     pub scrutiny: Scrutiny,
     pub limits: Vec<LimitResult>,
@@ -159,17 +162,17 @@ pub struct Report {
     sha256: String,
     /// The model: `{name, version, sha256}`.
     pub model: Option<ModelIdentity>,
-    /// Folders that were written.
+    /// The locations of the outputs that were written.
     pub outputs: Vec<String>,
 }
 
 impl Report {
-    /// The report of a job over these rows.
+    /// Creates an empty report for a prepared dataset.
     pub fn of(dataset: &Dataset) -> Self {
         Self { data: dataset.fingerprint(), rows: dataset.rows(), ..Self::default() }
     }
 
-    /// Rows by segment: those profiled, and where they are known those measured.
+    /// Returns the number of rows per data split. Counts from evaluation take precedence over those from profiling.
     fn segment_rows(&self) -> BTreeMap<String, u64> {
         let first = |columns: &Vec<ColumnMoments>| columns.first().map_or(0, |column| column.rows);
         let profiled = self.profile.moments.segments.iter().map(|(segment, columns)| (segment.clone(), first(columns)));
@@ -177,13 +180,13 @@ impl Report {
         profiled.chain(measured).collect()
     }
 
-    /// What is known of the prepared columns, and of the model's predictions if it was measured.
+    /// Takes the profiles of the prepared columns and, if the model was evaluated, of its predictions.
     fn take_profile(&mut self) -> (Vec<ColumnProfile>, Option<Vec<ColumnProfile>>) {
         let predictions = self.metrics.as_mut().and_then(|metrics| metrics.predictions.take());
         (std::mem::take(&mut self.profile.columns), predictions)
     }
 
-    /// The result object.
+    /// Builds the job result.
     pub fn result(&self, driver: &Driver, job: &Job, state: ResultState) -> JobResult {
         let metrics = self.metrics.as_ref();
         let mut rows = BTreeMap::from([(PREPARED_ROWS.to_owned(), self.rows)]);
@@ -225,17 +228,17 @@ impl Report {
     }
 }
 
-/// What the broken checks say.
+/// Returns a message that lists the failed checks with severity `fail`, if there are any.
 pub fn broken_checks(outcomes: &[CheckOutcome]) -> Option<String> {
     let broken: Vec<String> = outcomes
         .iter()
         .filter(|o| !o.passed && o.severity == Severity::Fail)
-        .map(|o| format!("check `{}` is broken: {}", o.name, o.message))
+        .map(|o| format!("check `{}` failed: {}", o.name, o.message))
         .collect();
     (!broken.is_empty()).then(|| broken.join("\n"))
 }
 
-/// The model that training goes on from.
+/// Loads the model that training continues from, if any.
 async fn earlier(driver: &Driver) -> Result<Option<Artifact>, Fault> {
     match &driver.earlier {
         None => Ok(None),
@@ -243,7 +246,7 @@ async fn earlier(driver: &Driver) -> Result<Option<Artifact>, Fault> {
     }
 }
 
-/// Fits the features; those of an earlier model are there already.
+/// Fits the feature steps. A warm start reuses the fitted pipeline of the earlier model.
 async fn fit(
     driver: &mut Driver,
     phase: &str,
@@ -270,7 +273,7 @@ async fn fit(
     Ok(pipeline)
 }
 
-/// A fitted model and how its loss went.
+/// A fitted model with its loss curves.
 #[derive(Serialize, Deserialize)]
 struct Trained {
     fitted: Fitted,
@@ -281,14 +284,14 @@ struct Trained {
 impl Trained {
     fn new(fitted: Fitted, reports: &[Vec<StepReport>]) -> Self {
         let value = |report: &[StepReport], name: &str| report.iter().find(|r| r.name == name).map(|r| r.value);
-        // Several steps may go into one tree; its loss is told in each of them.
+        // One tree may take several steps, each of which reports the same loss. Keep one value per tree.
         let trees = |report: &[StepReport]| value(report, "trees");
         let told = |at: &usize| *at == 0 || trees(&reports[*at]).is_none() || trees(&reports[*at]) != trees(&reports[at - 1]);
         let series = |name| (0..reports.len()).filter(told).filter_map(|at| value(&reports[at], name)).collect();
         Self { fitted, losses: series("loss"), validation_losses: series("validation_loss") }
     }
 
-    /// What the result object says of it.
+    /// Returns the training summary for the job result.
     fn summary(&self, train: &Train, early_stopping: bool) -> TrainingSummary {
         let Fitted { iterations, converged, .. } = self.fitted;
         // Trees and epochs are counted up to a limit; such learners have no convergence criterion.
@@ -305,8 +308,10 @@ impl Trained {
     }
 }
 
-/// The parameters of the final model. Where the folds stopped early by their own rows it has no such rows: it takes as many
-/// rounds as they did on average.
+/// Returns the parameters of the final model.
+///
+/// If the folds used early stopping, the final model has no validation rows, so it is trained for their mean number of
+/// rounds.
 fn trained_with(job: &Job, train: &Train, folds: Option<&Folds>) -> BTreeMap<String, Value> {
     let mut params = seeded(job, train);
     let rounds = registry::learner(&train.algorithm).ok().and_then(registry::Entry::rounds);
@@ -317,7 +322,7 @@ fn trained_with(job: &Job, train: &Train, folds: Option<&Folds>) -> BTreeMap<Str
     params
 }
 
-/// The parameters of what is trained; one that draws at random and has no seed of its own takes the job's.
+/// Returns the learner's parameters. A randomized learner without its own seed gets the job's seed.
 pub fn seeded(job: &Job, train: &Train) -> BTreeMap<String, Value> {
     let mut params = train.params.clone();
     let draws = registry::learner(&train.algorithm).is_ok_and(|entry| entry.params.iter().any(|p| p.name == "seed"));
@@ -354,7 +359,7 @@ async fn learn(
     Ok(trained)
 }
 
-/// Measures a model over a view of the rows.
+/// Evaluates a model on an encoded view of the rows: metrics, detailed analysis and explanation.
 pub async fn evaluate(
     driver: &mut Driver,
     job: &Job,
@@ -436,7 +441,7 @@ async fn publish(
     let registry = driver.context.registry.clone();
     registry.keep(&record).await.map_err(Fault::internal)?;
     if let Some(monitor) = &job.monitor {
-        // What is published can be served.
+        // Check that the `monitor` section works with this model, so that a published model can always be served.
         sheaf_score::watcher::Watcher::open(&registry, &record, artifact, Some(monitor)).await?;
     }
     if let (Some(target), None) = (&job.publish, &broken) {
@@ -453,16 +458,16 @@ async fn publish(
     Ok(Finish { result: report.result(driver, job, state), broken })
 }
 
-/// Features that a result names.
+/// The maximum number of features listed in the job result.
 const MOST_NAMED: usize = 25;
 
-/// What counts most in a model, by the gain of its splits or the size of its coefficients.
+/// Returns the most important features, ranked by split gain or by absolute coefficient.
 fn largest(
     schema: &Schema,
     importances: Option<&BTreeMap<String, Importance>>,
     coefficients: Option<&BTreeMap<String, f64>>,
 ) -> Option<FeatureRanking> {
-    // What a hashed slot stands for nobody knows.
+    // Skip hashed features, because a hash bucket cannot be traced back to a value.
     let hashed = schema.features.iter().filter(|feature| matches!(feature.kind, FeatureKind::Sparse { .. }));
     let hashed: Vec<String> = hashed.map(|feature| format!("{}[", feature.name)).collect();
     let (by, mut all): (_, Vec<(&String, f64)>) = match (importances, coefficients) {
@@ -476,7 +481,7 @@ fn largest(
     Some(FeatureRanking { by, largest: all.into_iter().map(|(name, value)| (name.clone(), Some(value))).collect() })
 }
 
-/// Writes the model in the formats that are asked for.
+/// Exports the model in the requested formats.
 async fn exports(driver: &Driver, target: &Publish, name: &str, artifact: &Artifact) -> Result<BTreeMap<String, Export>, Fault> {
     let mut out = BTreeMap::new();
     for format in &target.export {

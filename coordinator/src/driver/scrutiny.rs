@@ -1,4 +1,5 @@
-//! A closer look at the final model: measures of one's own, slices, fairness, intervals, and other models over the same rows.
+//! Model analysis: custom metrics, sliced metrics, fairness, bootstrap confidence intervals, and comparison with
+//! baseline models.
 
 use std::collections::BTreeMap;
 
@@ -19,48 +20,48 @@ use super::lane::Lane;
 use super::measuring::{Rows, Subject};
 use crate::validate::baseline;
 
-/// Slices by their values, each with its metrics.
+/// The metrics of each slice, with the column values that define the slice.
 pub type Slices = Vec<(Values, Measured)>;
 
-/// A model over one segment.
+/// The metrics of a model on one data split.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Seen {
     pub all: Measured,
-    /// By the names of their columns, with commas.
+    /// The sliced metrics, keyed by the comma-separated names of the slicing columns.
     pub slices: BTreeMap<String, Slices>,
 }
 
-/// Another model over the same rows.
+/// The results of a baseline model on the same rows.
 #[derive(Serialize, Deserialize)]
 pub struct Other {
     pub model: ModelId,
     pub segments: BTreeMap<String, Seen>,
-    /// The job's model less this one, where there are intervals.
+    /// The job's metrics minus the baseline's. Present only if the job requests confidence intervals.
     pub differences: BTreeMap<String, Difference>,
 }
 
-/// What was found.
+/// The results of the analysis.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Scrutiny {
     pub segments: BTreeMap<String, Seen>,
-    /// As limits name them; one that is not there yet is left out.
+    /// The baselines, keyed by the name used in the job. A baseline that does not exist yet is omitted.
     pub baselines: BTreeMap<String, Other>,
     favours_positive: bool,
     intervals: Option<ConfidenceIntervals>,
 }
 
-/// Whether the favourable class of a job is the positive one of these.
+/// Returns whether the job's favorable class is the positive class. Fails if it is not one of `classes`.
 pub fn favours_positive(job: &Job, classes: &[String]) -> Result<bool, JobError> {
     let Some(fairness) = &job.evaluate.fairness else { return Ok(true) };
     sheaf_score::watcher::is_positive("evaluate.fairness.favorable", &fairness.favorable, classes)
 }
 
-/// The last segment that was measured: the one that says most of new rows.
+/// Returns the last evaluated split in the order train, validation, test. It best indicates performance on new data.
 pub fn last(metrics: &MetricsOutput) -> Option<Segment> {
     Segment::ALL.into_iter().rfind(|segment| metrics.rows.contains_key(segment.name()))
 }
 
-/// Looks at a model as closely as the job wants; measures of its own are added to the metrics.
+/// Runs the analyses that the job requests, and adds the custom metrics to `metrics`.
 pub async fn run(
     driver: &mut Driver,
     job: &Job,
@@ -83,7 +84,7 @@ pub async fn run(
                 .map(|baseline| &baseline.model)
                 .filter(|name| !found.baselines.contains_key(*name))
             {
-                driver.warn(format!("there is no model {} yet: no limit compares with it", baseline::reference(job, name)));
+                driver.warn(format!("baseline model {} does not exist yet; skipping the comparison with it", baseline::reference(job, name)));
             }
             driver.finish(&found).await?;
             found
@@ -151,13 +152,15 @@ impl Look<'_> {
         Ok(found)
     }
 
-    /// Whether more is asked of a segment than measures of one's own.
+    /// Returns whether a split needs more than custom metrics: it is the last split, or a threshold on it uses slices
+    /// or a baseline.
     fn is_close(&self, segment: Segment) -> bool {
         let mut limits = self.job.evaluate.limits.iter().filter(|limit| limit.segment == segment.name());
         segment == self.last || limits.any(|limit| !limit.slice.is_empty() || limit.baselines().next().is_some())
     }
 
-    /// A model over some segments, and the replicates of the last one.
+    /// Evaluates a model on the given splits. Also returns the assessment of the last one, which holds the bootstrap
+    /// replicates.
     async fn at(&mut self, subject: Subject<'_>, segments: &[Segment]) -> Result<(BTreeMap<String, Seen>, Assessed), Fault> {
         let Job { evaluate, columns, seed, .. } = self.job;
         let names = evaluate.metric_names(subject.model.task());
@@ -174,7 +177,7 @@ impl Look<'_> {
                     .push(slicing.iter().map(|column| question.view.add(Beside::Text(column.clone()))).collect());
             }
             if let Some(confidence) = evaluate.confidence.filter(|_| *segment == self.last) {
-                // Rows of one query or group are alike, and are drawn together.
+                // Rows of the same query or group are correlated, so the bootstrap resamples them together.
                 question.asked.lots = Some(question.view.add(Beside::Lot(columns.query.clone().or(columns.group.clone()))));
                 (question.asked.seed, question.asked.replicates) = (*seed, confidence.replicates);
             }
@@ -187,14 +190,14 @@ impl Look<'_> {
 }
 
 impl Scrutiny {
-    /// The measures of fairness between those of some slices that have at least so many rows.
+    /// Returns the fairness metrics across the slices that have at least `min_rows` rows.
     pub fn disparities(&self, slices: &Slices, min_rows: u64) -> Group {
         let metrics =
             slices.iter().filter(|(_, measured)| measured.rows >= min_rows).map(|(_, measured)| &measured.metrics).collect();
         Groups { metrics, favours_positive: self.favours_positive }.disparities()
     }
 
-    /// Adds it to a result.
+    /// Adds the analysis to the job result.
     pub fn tell(&self, job: &Job, result: &mut JobResult) {
         let fair: Vec<String> =
             job.evaluate.fairness.iter().flat_map(|fairness| &fairness.columns).map(|columns| columns.join(",")).collect();

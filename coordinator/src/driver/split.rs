@@ -1,5 +1,5 @@
-//! Splits that follow from all rows: where segments by time begin, how the rows of each class are cut, and which fold
-//! each of a few groups gets.
+//! Train/test splits that depend on the data: time boundaries, stratification cut points, and the assignment of groups
+//! to folds.
 
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::plan::Planned;
@@ -11,7 +11,7 @@ use sheaf_records::fault::Fault;
 
 use super::{Driver, phases};
 
-/// The job with a split that knows where its segments are.
+/// Returns the job with the data-dependent parts of its split resolved.
 pub async fn settle(driver: &mut Driver, job: &Job, planned: &Planned, dataset: &Dataset) -> Result<Job, Fault> {
     let settled = match &job.split {
         Some(Split::Time(split)) => by_time(driver, job, split, planned, dataset).await?,
@@ -74,7 +74,7 @@ async fn by_class(
 async fn by_group(driver: &mut Driver, job: &Job, split: &Split, planned: &Planned, dataset: &Dataset) -> Result<Split, Fault> {
     let mut split = split.clone();
     let Some(column) = job.fold_group().filter(|_| job.folds().is_some()) else { return Ok(split) };
-    // A job that an older version began has no such phase in its journal, and goes on with hashed folds.
+    // A job that was started by an older release has no such phase in its journal, and continues with hashed folds.
     if driver.journal.name(driver.phase).is_some_and(|name| name != "split") {
         return Ok(split);
     }
@@ -94,30 +94,31 @@ async fn by_group(driver: &mut Driver, job: &Job, split: &Split, planned: &Plann
     Ok(split)
 }
 
-/// The shares of rows up to the ends of test, validation and every fold but the last.
+/// Returns the cumulative row fractions at the end of the test split, the validation split, and every fold except the
+/// last.
 fn shares(test: f64, validation: f64, folds: Option<u32>) -> Vec<f64> {
     let (measured, of) = (test + validation, folds.unwrap_or(1));
     let fold = (1..of).map(|fold| measured + (1.0 - measured) * f64::from(fold) / f64::from(of));
     [test, measured].into_iter().chain(fold).collect()
 }
 
-/// The settled split of a job, for people.
+/// Returns a human-readable description of a job's resolved split.
 pub fn in_words(job: &Job) -> String {
     let kind = match (&job.split, job.columns.query.as_ref().or(job.columns.group.as_ref())) {
-        (None, _) => "none: every row trains".to_owned(),
+        (None, _) => "none: all rows are used for training".to_owned(),
         (Some(Split::Time(split)), _) => format!("by time: {}", told(split)),
-        (Some(Split::Column { column, .. }), _) => format!("as the column {column} says"),
-        (Some(Split::Random { strata: Some(_), .. }), _) => "at random, the same share of every class".to_owned(),
-        (Some(Split::Random { .. }), Some(group)) => format!("at random, rows of one {group} together"),
+        (Some(Split::Column { column, .. }), _) => format!("by column {column}"),
+        (Some(Split::Random { strata: Some(_), .. }), _) => "at random, stratified by class".to_owned(),
+        (Some(Split::Random { .. }), Some(group)) => format!("at random, grouped by {group}"),
         (Some(Split::Random { .. }), None) => "at random".to_owned(),
     };
     kind + &job.folds().map(|folds| format!("; {folds} folds")).unwrap_or_default()
 }
 
-/// Where segments begin, for people.
+/// Returns a human-readable description of the boundaries of a time-based split.
 fn told(split: &TimeSplit) -> String {
     let Some(bounds) = split.bounds else { return String::new() };
-    let mut text = format!("rows before {} train", written_time(split.round_up(bounds.train)));
+    let mut text = format!("training uses rows before {}", written_time(split.round_up(bounds.train)));
     for (name, is_there, [from, _]) in [("validation", &split.validation, bounds.validation), ("test", &split.test, bounds.test)]
     {
         if is_there.is_some() {

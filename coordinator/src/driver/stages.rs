@@ -1,4 +1,4 @@
-//! Stages of a job that its `write` section has written to folders: prepared rows, and the feature matrix.
+//! Intermediate outputs requested by a job's `write` section: the prepared rows and the feature matrix.
 
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::matrix::Matrix;
@@ -41,7 +41,7 @@ pub async fn features(
     let Some(to) = &job.write.features else { return Ok(()) };
     let left_out = if driver.earlier.is_some() { Vec::new() } else { left_out(job, planned)? };
     for column in left_out {
-        driver.warn(format!("write.features: column `{column}` is left out: it is no number, and no step encodes it"));
+        driver.warn(format!("write.features: column `{column}` is omitted because it is not numeric and no feature step encodes it"));
     }
     let matrix = matrix(job, pipeline, dataset);
     let target = Target {
@@ -56,7 +56,8 @@ pub async fn features(
     Ok(())
 }
 
-/// Prepared columns that are features by the job's words and not in the matrix; an existing model has settled them.
+/// Returns the feature columns that are missing from the matrix because nothing encodes them. An existing model has
+/// none.
 fn left_out(job: &Job, planned: &Planned) -> Result<Vec<String>, Fault> {
     match job.model {
         None => Ok(Fitting::new(job, &planned.schema).map_err(Fault::job)?.unencoded()),
@@ -64,7 +65,7 @@ fn left_out(job: &Job, planned: &Planned) -> Result<Vec<String>, Fault> {
     }
 }
 
-/// Key, target, weight and offset stand beside the features, as far as the rows have them.
+/// Describes the feature matrix. The key, target, weight and offset columns are included if the dataset has them.
 fn matrix(job: &Job, pipeline: &Pipeline, dataset: &Dataset) -> Matrix {
     let columns = &job.columns;
     let roles = [&columns.target, &columns.weight, &columns.offset].into_iter().flatten();

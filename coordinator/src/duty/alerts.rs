@@ -1,5 +1,8 @@
-//! Alerts go into the log together with what caused them, and leave it when the webhook has them: at least once, in order.
-//! An alert that the webhook rejects permanently is logged and dropped, so that it does not block later alerts.
+//! Alert delivery to a webhook, using an outbox in the Raft log.
+//!
+//! An alert is logged atomically with its cause, and removed once the webhook has accepted it, so delivery is at least
+//! once and in order. An alert that the webhook rejects permanently is logged and dropped, so that it does not block
+//! later alerts.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,17 +17,18 @@ use tracing::{error, info};
 use super::{DutyOptions, kept};
 use crate::context::{Context, now};
 
-/// Names in the log: alerts that wait, and the last observation of each model that was read.
+/// The key prefix of queued alerts in the log.
 const WAITING: &str = "alert/";
+/// The key prefix of the last processed observation of each model.
 const READ: &str = "read/";
-/// Alerts that wait; beyond it the oldest are given up.
+/// The maximum number of queued alerts. Beyond it, the oldest undeliverable alerts are dropped.
 const MOST_WAITING: usize = 1000;
 /// The longest pause between two attempts to deliver an alert.
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
-/// Observations of a model that are read where none was before.
+/// The number of recent observations that are read when a model is first polled.
 const RECENT: u64 = 8;
 
-/// What has an alert sent, if there is a webhook.
+/// Logs an alert, and returns the change that queues it for delivery if a webhook is configured.
 pub fn post(options: &DutyOptions, alert: &Alert) -> Result<Option<kept::Change>, Fault> {
     info!(event = alert.event, subject = alert.subject, "{}", alert.text);
     options.alerts.as_ref().map(|_| kept::set(format!("{WAITING}{:015}-{}", now().0, alert.id), alert)).transpose()
@@ -74,12 +78,13 @@ async fn send_queued(context: &Context, options: &DutyOptions) -> Result<(), Fau
     Ok(())
 }
 
-/// The last observation of each model that this process has shown.
+/// Polls monitoring observations. Holds the number of the last observation that this process exported for each model.
 #[derive(Default)]
 pub struct News(Mutex<BTreeMap<String, u64>>);
 
 impl News {
-    /// Shows new observations as metrics, and posts what they say. A model whose history is damaged holds no other one up.
+    /// Exports new observations as metrics and queues their alerts. An unreadable history of one model does not block
+    /// the others.
     pub async fn read(&self, context: &Context, options: &DutyOptions) -> Result<(), Fault> {
         let (read, mut shown, mut outcome) = (kept::all::<u64>(context, READ).await?, self.0.lock().await, Ok(()));
         for name in context.registry.names().await? {

@@ -1,4 +1,6 @@
-//! Whether the cause of a trigger has come: each kind looks from a cursor on, and moves it past what it gives.
+//! Trigger conditions: cron schedules, new files, successful jobs and violated monitoring thresholds.
+//!
+//! Each kind of condition scans forward from a cursor, and advances the cursor past the event that it returns.
 
 use std::collections::BTreeSet;
 
@@ -15,49 +17,50 @@ use sheaf_records::{retry, written_time};
 use super::schedule::Schedule;
 use crate::context::{Context, Spec, now};
 
-/// How far a trigger has looked. Each kind of cause uses its own part.
+/// The scan position of a trigger. Each kind of condition uses its own fields.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Cursor {
-    /// Of times: the next one.
+    /// For a schedule: the next scheduled time.
     pub next_ms: Option<i64>,
-    /// Of files: where the list of the known ones is, below the store.
+    /// For new files: the location of the stored listing of known files, relative to the store root.
     pub files: Option<String>,
-    /// Another list, and since when it is so.
+    /// For new files: the name of a changed listing and the time since which it has been stable.
     settling: Option<(String, i64)>,
-    /// Of jobs: the last end, and the jobs that ended then.
+    /// For jobs: the latest end time processed, and the jobs that ended at that time.
     ended: (Millis, Vec<JobId>),
-    /// Of limits: the last observation, and when one last counted.
+    /// For thresholds: the number of the last observation processed.
     observed: u64,
+    /// For thresholds: the time of the last firing, from which the cooldown is measured.
     counted_ms: i64,
 }
 
-/// A cause that has come.
+/// An event that satisfies a trigger's condition.
 pub struct Came {
     pub now_ms: i64,
     pub what: String,
-    /// It starts no job.
+    /// Whether the event is only recorded, without starting a job.
     pub is_skipped: bool,
 }
 
-/// One look for a trigger, whose files are below `folder`.
+/// Evaluates the condition of one trigger. `directory` is where the trigger's state files are stored.
 pub struct Look<'a> {
     pub context: &'a Context,
     pub trigger: &'a Trigger,
     pub folder: String,
 }
 
-/// Observations among which a new trigger looks for the last one of its model.
+/// The number of recent observations that a new trigger searches for the latest one of its model.
 const RECENT: u64 = 32;
 
-/// Names, sizes and times of files.
+/// The names, sizes and modification times of files.
 type Listing = BTreeSet<(String, u64, i64)>;
 
 fn wrong(message: String) -> Fault {
     Fault::new(Kind::Job, message)
 }
 
-/// Whether a part of a path is one that tools hide, or have not finished.
+/// Returns whether a path component is hidden or marks a file that is still being written.
 pub fn is_hidden(part: &str) -> bool {
     (part.starts_with(['.', '_']) && part != "_delta_log") || part.ends_with(".tmp") || part.ends_with(".part")
 }
@@ -67,17 +70,17 @@ fn came(now_ms: i64, what: String) -> Option<Came> {
 }
 
 impl Look<'_> {
-    /// Where a new trigger begins: what has happened so far does not count, but for a limit that is broken now.
+    /// Returns the cursor of a new trigger. Past events are ignored, except for a threshold that is currently violated.
     pub async fn begin(&self) -> Result<Cursor, Fault> {
         let mut cursor = Cursor::default();
         match &self.trigger.cause {
             Cause::Time { cron, zone, from_ms, .. } => {
                 let first = Schedule::new(cron, zone).map_err(wrong)?.after(from_ms.map_or(now().0 as i64, |from| from - 1));
-                cursor.next_ms = Some(first.ok_or_else(|| wrong(format!("the time of `{cron}` never comes")))?);
+                cursor.next_ms = Some(first.ok_or_else(|| wrong(format!("the schedule `{cron}` has no future occurrence")))?);
             }
             Cause::Files { folder, .. } => {
                 if folder.contains(['*', '?']) || self.context.stores.size(folder).await?.is_some_and(|bytes| bytes > 0) {
-                    return Err(wrong(format!("{folder} is no folder; name the one that the files come into")));
+                    return Err(wrong(format!("{folder} is not a directory; specify the directory in which new files arrive")));
                 }
                 let (name, listing) = self.listing(folder).await?;
                 self.context.registry.shelf().write(&name, &listing).await?;
@@ -100,7 +103,7 @@ impl Look<'_> {
         Ok(cursor)
     }
 
-    /// The next cause. Stores are looked into only if it is time to `poll`.
+    /// Returns the next event, if any. Conditions that read a store are evaluated only if `poll` is set.
     pub async fn next(&self, cursor: &mut Cursor, poll: bool) -> Result<Option<Came>, Fault> {
         match &self.trigger.cause {
             Cause::Time { cron, zone, only_latest, .. } => {
@@ -113,7 +116,8 @@ impl Look<'_> {
         }
     }
 
-    /// The files of a folder but those that tools hide or have not finished, and a name for the list.
+    /// Lists a directory, skipping empty, hidden and unfinished files. Also returns a name for the listing, derived
+    /// from its hash.
     async fn listing(&self, folder: &str) -> Result<(String, Listing), Fault> {
         let files = retry::store(|| self.context.stores.list_dated(folder)).await?.into_iter();
         let files = files.filter(|file| file.bytes > 0 && !file.name.split('/').any(is_hidden));
@@ -122,6 +126,7 @@ impl Look<'_> {
         Ok((format!("{}/files-{}.json", self.folder, &hash[..32]), listing))
     }
 
+    /// Returns an event if there are new files and the listing has been stable for `settle_ms`.
     async fn files(&self, folder: &str, settle_ms: i64, cursor: &mut Cursor) -> Result<Option<Came>, Fault> {
         let ((name, listing), now_ms, shelf) = (self.listing(folder).await?, now().0 as i64, self.context.registry.shelf());
         let since = cursor.settling.take().filter(|(seen, _)| *seen == name).map_or(now_ms, |(_, since)| since);
@@ -132,7 +137,8 @@ impl Look<'_> {
         }
         let known: Listing = shelf.read(before).await?.unwrap_or_default();
         let new: Vec<_> = listing.difference(&known).collect();
-        // A disk that is away for a while brings nothing new when it is back.
+        // Keep the old listing if files only disappeared, so that a temporarily unmounted disk does not fire the
+        // trigger when it returns.
         let Some((first, ..)) = new.first() else {
             cursor.settling = Some((name, since));
             return Ok(None);
@@ -145,7 +151,9 @@ impl Look<'_> {
         ))
     }
 
-    /// `$now` is that of the job before, so that a chain is about one time.
+    /// Returns an event for the next successful job named `name`.
+    ///
+    /// The event inherits that job's `$now`, so that all jobs in a chain refer to the same time.
     async fn job(&self, name: &str, cursor: &mut Cursor) -> Result<Option<Came>, Fault> {
         let (at, seen) = cursor.ended.clone();
         let ended = self.context.read(|jobs| {
@@ -167,7 +175,7 @@ impl Look<'_> {
                     Err(fault) => {
                         return Ok(Some(Came {
                             now_ms: at.0 as i64,
-                            what: format!("job {job} may have been {name}: {fault}"),
+                            what: format!("could not determine whether job {job} is named {name}: {fault}"),
                             is_skipped: true,
                         }));
                     }
@@ -177,7 +185,8 @@ impl Look<'_> {
         Ok(None)
     }
 
-    /// All observations since the last look are one cause; those of a version that has been replaced are none.
+    /// Returns one event for all threshold violations since the last poll. Observations of superseded model versions
+    /// are ignored.
     async fn limit(&self, model: &str, again_ms: i64, cursor: &mut Cursor) -> Result<Option<Came>, Fault> {
         let (history, now_ms) = (History::of(self.context.registry.shelf(), name_of(model)), now().0 as i64);
         let last = history.last().await?;
@@ -189,7 +198,7 @@ impl Look<'_> {
         for number in std::mem::replace(&mut cursor.observed, last) + 1..=last {
             let Some(seen) = history.get(number).await?.filter(|seen| seen.model == current) else { continue };
             if !seen.raised.is_empty() || now_ms - cursor.counted_ms >= again_ms {
-                what = what.or(seen.broken().next().map(|limit| format!("{current} has broken a limit: {limit}")));
+                what = what.or(seen.broken().next().map(|limit| format!("{current} violated a limit: {limit}")));
             }
         }
         let Some(what) = what else { return Ok(None) };
@@ -198,6 +207,7 @@ impl Look<'_> {
     }
 }
 
+/// Returns an event if a scheduled time is due. With `only_latest`, earlier missed times become one skipped event.
 fn time(schedule: &Schedule, only_latest: bool, cursor: &mut Cursor) -> Option<Came> {
     let now_ms = now().0 as i64;
     let due = cursor.next_ms.filter(|next| *next <= now_ms)?;
@@ -206,10 +216,10 @@ fn time(schedule: &Schedule, only_latest: bool, cursor: &mut Cursor) -> Option<C
         cursor.next_ms = Some(latest);
         return Some(Came {
             now_ms: due,
-            what: format!("{skipped} of its times were missed, from {written} on"),
+            what: format!("{skipped} scheduled times were missed, starting at {written}"),
             is_skipped: true,
         });
     }
     cursor.next_ms = schedule.after(due);
-    came(due, format!("it is {written}"))
+    came(due, format!("scheduled time {written}"))
 }

@@ -1,4 +1,4 @@
-//! Values that the log keeps by name.
+//! Key-value storage in the Raft log, with JSON values.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use sheaf_records::fault::Fault;
 
 use crate::context::{Context, now};
 
-/// A name with its new text, or with none.
+/// A key with its new value, or with `None` to delete it.
 pub type Change = (String, Option<String>);
 
-/// All whose names begin so, by the rest of their names.
+/// Returns all values whose keys start with `prefix`, keyed by the rest of the key.
 pub async fn all<T: DeserializeOwned>(context: &Context, prefix: &str) -> Result<BTreeMap<String, T>, Fault> {
     let read = |(name, text): (&String, &String)| {
         let own = name.strip_prefix(prefix)?.to_owned();
@@ -25,11 +25,12 @@ pub async fn all<T: DeserializeOwned>(context: &Context, prefix: &str) -> Result
     context.read(|jobs| jobs.0.kept.range(prefix.to_owned()..).map_while(read).collect()).await?
 }
 
+/// Returns the change that sets a key to a value.
 pub fn set<T: Serialize>(name: String, value: &T) -> Result<Change, Fault> {
     Ok((name, Some(serde_json::to_string(value).map_err(Fault::internal)?)))
 }
 
-/// All of them, or none.
+/// Applies the changes atomically.
 pub async fn commit(context: &Context, changes: Vec<Change>) -> Result<(), Fault> {
     context.propose(Entry::Kept { changes, now: now() }).await.map(drop)
 }

@@ -1,5 +1,7 @@
-//! What a coordinator does unasked: it starts the jobs of triggers, reads what is seen of models at work, sends alerts, and
-//! cleans the store. How far each has come is in the log.
+//! Background tasks of the coordinator: firing triggers, polling monitoring observations, sending alerts, and garbage
+//! collection.
+//!
+//! The progress of triggers and alerts is stored in the Raft log.
 
 mod alerts;
 mod causes;
@@ -20,18 +22,19 @@ pub use triggers::Triggers;
 
 use crate::context::Context;
 
-/// Time between two rounds of the triggers, and between two cleanings.
+/// The time between two evaluations of the triggers.
 const TICK: Duration = Duration::from_secs(1);
+/// The time between two garbage collections of the store.
 const CLEAN_EVERY: Duration = Duration::from_secs(3600);
 
-/// What is wanted.
+/// Options of the background tasks.
 #[derive(Debug, Clone)]
 pub struct DutyOptions {
-    /// Time between two looks into a store: for new files, for observations.
+    /// The interval at which stores are polled for new files and observations.
     pub poll_every: Duration,
-    /// Where alerts go.
+    /// The webhook that receives alerts.
     pub alerts: Option<Webhook>,
-    /// What the store keeps; absent: it is not cleaned.
+    /// The retention policy of the store. `None` disables garbage collection.
     pub retention: Option<Retention>,
 }
 
@@ -41,7 +44,7 @@ impl Default for DutyOptions {
     }
 }
 
-/// What is counted here.
+/// The metrics of triggers, alerts and monitored models.
 pub struct DutyMetrics {
     firings: Named<Count, 2>,
     alerts: Named<Count, 1>,
@@ -49,17 +52,18 @@ pub struct DutyMetrics {
 }
 
 impl DutyMetrics {
-    /// Nothing so far.
+    /// Registers the metrics.
     pub fn new(e: &mut Exposition) -> Self {
         Self {
-            firings: e.named("trigger_firings", "Times that the cause of a trigger came", ["trigger", "outcome"]),
-            alerts: e.named("alerts", "Calls to the webhook", ["outcome"]),
+            firings: e.named("trigger_firings", "Number of trigger firings", ["trigger", "outcome"]),
+            alerts: e.named("alerts", "Number of alert deliveries attempted to the webhook", ["outcome"]),
             figures: Figures::new(e),
         }
     }
 }
 
-/// Does all of it until it is dropped. The coordinator of one run has no duties but its triggers.
+/// Runs the background tasks until the future is dropped. Observations are polled only by a coordinator with a durable
+/// log.
 pub async fn run(context: &Context, options: &DutyOptions, triggers: &Triggers) -> Infallible {
     let (news, poll) = (alerts::News::default(), options.poll_every);
     let sender = alerts::AlertSender::default();
@@ -70,14 +74,14 @@ pub async fn run(context: &Context, options: &DutyOptions, triggers: &Triggers) 
         Ok(())
     };
     tokio::select! {
-        never = every(TICK.min(poll), "triggers do not get on", || triggers.round()) => never,
-        never = every(poll, "observations cannot be read", || news.read(context, options)), if context.is_durable => never,
-        never = every(poll, "alerts do not arrive, and are kept", || sender.send(context, options)) => never,
-        never = every(CLEAN_EVERY, "the store was not cleaned", cleaning) => never,
+        never = every(TICK.min(poll), "could not evaluate triggers", || triggers.round()) => never,
+        never = every(poll, "could not read monitoring observations", || news.read(context, options)), if context.is_durable => never,
+        never = every(poll, "could not deliver alerts; they remain queued", || sender.send(context, options)) => never,
+        never = every(CLEAN_EVERY, "garbage collection of the store failed", cleaning) => never,
     }
 }
 
-/// Again and again; the same trouble is told once.
+/// Runs `task` forever with a pause between runs. Consecutive identical errors are logged once.
 async fn every<F: Future<Output = Result<(), Fault>>>(pause: Duration, what: &str, work: impl Fn() -> F) -> Infallible {
     let mut told = None;
     loop {

@@ -1,29 +1,30 @@
-//! The times of a cron expression in a zone.
+//! Cron schedules in a time zone.
 
 use chrono::DateTime;
 use chrono_tz::Tz;
 use croner::Cron;
 
-/// Times that one look passes over.
+/// The maximum number of missed occurrences that are skipped in one call.
 const MOST_SKIPPED: u64 = 100_000;
 
+/// A cron expression and its time zone.
 pub struct Schedule(Cron, Tz);
 
 impl Schedule {
     pub fn new(cron: &str, zone: &str) -> Result<Self, String> {
         let times = cron.parse().map_err(|e| {
-            format!("`{cron}` is no schedule ({e}); write minute, hour, day, month and weekday, as in \"0 6 * * MON\"")
+            format!("invalid cron schedule `{cron}` ({e}); expected minute, hour, day, month and weekday, for example \"0 6 * * MON\"")
         })?;
-        Ok(Self(times, zone.parse().map_err(|_| format!("`{zone}` is no zone; write one as in Europe/Berlin"))?))
+        Ok(Self(times, zone.parse().map_err(|_| format!("unknown time zone `{zone}`; use an IANA name such as Europe/Berlin"))?))
     }
 
-    /// The first time after one, both in ms since 1970.
+    /// Returns the first occurrence after `ms`. Times are in milliseconds since the Unix epoch.
     pub fn after(&self, ms: i64) -> Option<i64> {
         let from = DateTime::from_timestamp(ms.div_euclid(1000), 0)?.with_timezone(&self.1);
         self.0.find_next_occurrence(&from, false).ok().map(|next| next.timestamp_millis())
     }
 
-    /// Of the times from `first` up to `now` the last one, and how many come before it.
+    /// Finds the last occurrence between `first` and `now`. Returns the number of occurrences before it, and its time.
     pub fn latest(&self, first: i64, now: i64) -> (u64, i64) {
         let due = std::iter::successors(Some(first), |time| self.after(*time).filter(|next| *next <= now));
         (0..=MOST_SKIPPED).zip(due).last().unwrap_or((0, first))

@@ -1,5 +1,8 @@
-//! Triggers: never twice, never silently skipped. One log entry moves a trigger's cursor and notes the firing as due; its job is
-//! then submitted under a key made of the firing, as often as it takes. The next cause waits until that job has ended.
+//! Triggers: submit a job exactly once for each event, and never skip an event silently.
+//!
+//! A single log entry advances the trigger's cursor and records the firing as due. The job is then submitted with an
+//! idempotency key derived from the firing, so the submission can be retried. The next event is not processed until
+//! that job has ended.
 
 use std::time::Instant;
 
@@ -23,48 +26,50 @@ use crate::context::{Context, Spec};
 use crate::crash;
 use crate::service::jobs::{Gates, Ticket, submit};
 
-/// What their names begin with in the log.
+/// The key prefix of triggers in the log.
 const PREFIX: &str = "trigger/";
 const MOST_TRIGGERS: usize = 1000;
-/// Steps of a trigger in a round: an end, a skip, a cause and its submit.
+/// The maximum number of state transitions per trigger and round: a job's end, a skipped event, a new event, and its
+/// submission.
 const STEPS: usize = 4;
-/// Firings of a trigger that are remembered, and characters of the message of each.
+/// The number of firings retained per trigger.
 const FIRINGS: usize = 50;
 const MESSAGE: usize = 500;
 
-/// A trigger in the log.
+/// The state of a trigger, as stored in the log.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct State {
-    /// Tells it from an earlier one of its name.
+    /// A unique id that distinguishes the trigger from a removed one with the same name.
     id: String,
-    /// Where its job file is, below the store, and what its jobs are called.
+    /// The location of the job template, relative to the store root.
     template: String,
+    /// The name of the jobs that the trigger submits.
     job_name: String,
     cursor: Cursor,
     standing: Standing,
 }
 
-/// The triggers of a coordinator.
+/// Manages and evaluates the triggers of a coordinator.
 pub struct Triggers {
     context: Context,
     options: DutyOptions,
     gates: Gates,
-    /// Held by who changes a trigger; when stores were last looked into.
+    /// Serializes changes to triggers, and holds the time at which stores were last polled.
     turn: Mutex<Option<Instant>>,
 }
 
 impl Triggers {
-    /// Those that the log has.
+    /// Creates a manager for the triggers in the log.
     pub fn new(context: Context, options: DutyOptions) -> Self {
         Self { context, options, gates: Gates::default(), turn: Mutex::default() }
     }
 
-    /// All of them, by name.
+    /// Returns the status of all triggers, sorted by name.
     pub async fn list(&self) -> Result<Vec<Standing>, Fault> {
         Ok(kept::all(&self.context, PREFIX).await?.into_values().map(|state: State| state.standing).collect())
     }
 
-    /// Adds one, or replaces that of its name.
+    /// Adds a trigger, or replaces the one with the same name.
     pub async fn put(&self, trigger: Trigger, template: &Template, by: String) -> Result<Standing, Fault> {
         let _turn = self.turn.lock().await;
         let mut others = kept::all::<State>(&self.context, PREFIX).await?;
@@ -87,7 +92,7 @@ impl Triggers {
         Ok(state.standing)
     }
 
-    /// A job that writes where its trigger looks would start itself.
+    /// Rejects a job that writes to the directory that its trigger watches, because it would retrigger itself.
     fn check_writes(&self, trigger: &Trigger, job: &Job) -> Result<(), Fault> {
         let Cause::Files { folder, .. } = &trigger.cause else { return Ok(()) };
         let whole = |place: &str| self.context.stores.canonical(place).map(|place| format!("{}/", place.trim_end_matches('/')));
@@ -96,14 +101,14 @@ impl Triggers {
             if whole(place)?.strip_prefix(&whole(folder)?).is_some_and(|below| !below.split('/').any(is_hidden)) {
                 return Err(Fault::new(
                     Kind::Job,
-                    format!("the job writes to {place}, and would start itself without end; look at a folder beside that"),
+                    format!("the job writes to {place}, inside the watched directory, and would trigger itself endlessly; watch a different directory"),
                 ));
             }
         }
         Ok(())
     }
 
-    /// Removes one; false where there is none.
+    /// Removes a trigger. Returns `false` if it does not exist.
     pub async fn remove(&self, name: &str) -> Result<bool, Fault> {
         let _turn = self.turn.lock().await;
         let Some(old) = kept::all::<State>(&self.context, PREFIX).await?.remove(name) else { return Ok(false) };
@@ -112,13 +117,13 @@ impl Triggers {
         Ok(true)
     }
 
-    /// Takes each as far as it goes now.
+    /// Advances every trigger as far as currently possible.
     pub(super) async fn round(&self) -> Result<(), Fault> {
         let mut polled = self.turn.lock().await;
         let poll = polled.is_none_or(|at| at.elapsed() >= self.options.poll_every);
         *polled = poll.then(Instant::now).or(*polled);
         for (name, mut state) in kept::all::<State>(&self.context, PREFIX).await? {
-            // Whoever asks for a rate sees the first one, too.
+            // Create the counters at zero, so that a Prometheus `rate` includes the first firing.
             ["started", "refused", "skipped"]
                 .into_iter()
                 .for_each(|outcome| drop(self.context.metrics.duty().firings.of([&name, outcome])));
@@ -141,7 +146,7 @@ impl Triggers {
         Look { context: &self.context, trigger, folder: folder(id) }
     }
 
-    /// Writes a state, and removes the files that only the one before it named.
+    /// Commits a trigger's new state with an optional alert, and deletes the files that only the old state referenced.
     async fn commit(&self, old: Option<&State>, new: &State, alert: Option<Alert>) -> Result<(), Fault> {
         let alert = alert.map(|alert| alerts::post(&self.options, &alert)).transpose()?.flatten();
         let state = kept::set(format!("{PREFIX}{}", new.standing.trigger.name), new)?;
@@ -155,6 +160,7 @@ impl Triggers {
         Ok(())
     }
 
+    /// Computes one state transition: submits a due firing, checks on a started one, or looks for a new event.
     async fn step(&self, state: &State, poll: bool) -> Result<(State, Option<Alert>), Fault> {
         let (mut next, trigger) = (state.clone(), &state.standing.trigger);
         let (firings, mut promoted) = (&mut next.standing.firings, None);
@@ -183,13 +189,13 @@ impl Triggers {
         crash::point("after-firing");
         let (trigger, now_ns) = (&state.standing.trigger, firing.now_ms * 1_000_000);
         let ticket = ticket(trigger, format!("trigger/{}/{}", state.id, firing.number)).map_err(Fault::internal)?;
-        // Its job file may have been replaced since.
+        // Look up the idempotency key first: the job may already exist, and the template may have been replaced since.
         if let Some(job) = ticket.known(&self.context).await? {
             (firing.state, firing.job) = (FiringState::Started, Some(job.0));
             return Ok(());
         }
         let template: Option<Template> = self.context.registry.shelf().read(&state.template).await?;
-        let template = template.ok_or_else(|| Fault::internal("its job file is no longer in the store; add it again"))?;
+        let template = template.ok_or_else(|| Fault::internal("the trigger's job file is missing from the store; add the trigger again"))?;
         (firing.state, firing.job, firing.message) = match template.job(now_ns) {
             Err(why) => (FiringState::Refused, None, why),
             Ok(job) => {
@@ -206,13 +212,14 @@ impl Triggers {
         Ok(())
     }
 
-    /// Notes how its job has ended, if it has; gives whether its model was promoted, if it was meant to be.
+    /// Records the outcome of a firing's job, if it has ended. Returns whether its model was promoted, if promotion was
+    /// requested.
     async fn follow(&self, firing: &mut Firing) -> Result<Option<bool>, Fault> {
         let (job, mut promoted) = (JobId(firing.job.clone().unwrap_or_default()), None);
         (firing.state, firing.message) =
             match self.context.read(|jobs| jobs.0.jobs.get(&job).map(|record| record.state.clone())).await? {
                 Some(JobState::Queued | JobState::Running) => return Ok(None),
-                None => (FiringState::Failed, "it has ended, and the log no longer knows how".to_owned()),
+                None => (FiringState::Failed, "the job has ended, but its outcome is no longer in the log".to_owned()),
                 Some(JobState::Ended(Outcome::Cancelled)) => (FiringState::Cancelled, String::new()),
                 Some(JobState::Ended(Outcome::Failed { message, .. })) => (FiringState::Failed, message),
                 Some(JobState::Ended(Outcome::Succeeded { result })) => {
@@ -229,7 +236,7 @@ impl Triggers {
         Ok(promoted)
     }
 
-    /// Logs and counts a firing that has got on; gives the alert, if people should know.
+    /// Logs and counts a firing whose state has changed. Returns an alert if users should be notified.
     fn tell(&self, state: &State, firing: &Firing, promoted: Option<bool>) -> Option<Alert> {
         let (name, job) = (&state.standing.trigger.name, firing.job.as_deref().unwrap_or_default());
         let outcome = format!("{:?}", firing.state).to_lowercase();
@@ -240,16 +247,16 @@ impl Triggers {
         let (event, advice) = match (firing.state, promoted) {
             (FiringState::Refused, _) => (
                 "trigger_failed",
-                "mend the job file or its data, and submit it by hand: this firing is not tried again".to_owned(),
+                "fix the job file or its data and submit the job manually; this firing will not be retried".to_owned(),
             ),
-            (FiringState::Skipped, _) => ("trigger_failed", "submit by hand what is still needed".to_owned()),
+            (FiringState::Skipped, _) => ("trigger_failed", "submit any skipped jobs that are still needed manually".to_owned()),
             (FiringState::Failed, _) => (
                 "job_failed",
-                format!("`sheaf jobs show {job}` says more, `sheaf jobs retry {job}` runs it again with the same $now"),
+                format!("run `sheaf jobs show {job}` for details, or `sheaf jobs retry {job}` to rerun it with the same $now"),
             ),
-            (_, Some(true)) => ("promoted", "nothing; `sheaf models rollback` takes it back".to_owned()),
+            (_, Some(true)) => ("promoted", "no action is needed; use `sheaf models rollback` to undo the promotion".to_owned()),
             (_, Some(false)) => {
-                ("not_promoted", format!("`sheaf jobs show {job}` has both models; `sheaf models promote` does it all the same"))
+                ("not_promoted", format!("run `sheaf jobs show {job}` to compare the models, or `sheaf models promote` to promote the new one anyway"))
             }
             _ => return None,
         };
@@ -274,33 +281,34 @@ fn ticket(trigger: &Trigger, key: String) -> Result<Ticket, String> {
         .map_err(|status| status.message().to_owned())
 }
 
-/// A trigger that could not take its step stays where it is, and says so once.
+/// Records an error that prevents a trigger from advancing. Only the first of consecutive errors produces an alert.
 fn troubled(state: &State, fault: &Fault) -> (State, Option<Alert>) {
     let (mut next, name) = (state.clone(), &state.standing.trigger.name);
     if next.standing.trouble.is_some() {
         return (next, None);
     }
-    warn!(trigger = name, error = %fault, "a trigger does not get on, and tries again");
+    warn!(trigger = name, error = %fault, "a trigger is blocked by an error and will retry");
     let what =
-        format!("trigger {name} does not get on: {}", next.standing.trouble.insert(format!("{:.MESSAGE$}", fault.message)));
-    let advice = "mend that; it goes on by itself, and nothing is left out".to_owned();
+        format!("trigger {name} is blocked: {}", next.standing.trouble.insert(format!("{:.MESSAGE$}", fault.message)));
+    let advice = "fix the cause; the trigger then resumes automatically without skipping any events".to_owned();
     (next, Some(Alert::new(ulid::Ulid::new().to_string(), "trigger_failed", name, written_time(now_ns()), &what, advice)))
 }
 
 fn check(trigger: &Trigger, job_name: &str, others: &[State]) -> Result<(), String> {
     ticket(trigger, String::new())?;
     if !is_registry_name(&trigger.name) {
-        return Err(format!("`{:.100}` cannot name a trigger; write a word of a-z, 0-9, `.`, `_` and `-`", trigger.name));
+        return Err(format!("invalid trigger name `{:.100}`; use only a-z, 0-9, `.`, `_` and `-`", trigger.name));
     }
     if others.len() >= MOST_TRIGGERS {
-        return Err(format!("a cluster has at most {MOST_TRIGGERS} triggers; remove one"));
+        return Err(format!("a cluster can have at most {MOST_TRIGGERS} triggers; remove one first"));
     }
     let Cause::Job { name } = &trigger.cause else { return Ok(()) };
     let mut others: Vec<&State> = others.iter().filter(|other| other.standing.trigger.namespace == trigger.namespace).collect();
+    // Follow the chain of job triggers from this trigger's job, to detect a cycle.
     let mut started = vec![job_name];
     while let Some(job) = started.pop() {
         if job == name {
-            return Err(format!("`{job_name}` after `{name}` would start itself, without end"));
+            return Err(format!("running `{job_name}` after `{name}` would create a cycle in which the job triggers itself"));
         }
         let follow = others.extract_if(.., |other| matches!(&other.standing.trigger.cause, Cause::Job { name } if name == job));
         started.extend(follow.map(|other| other.job_name.as_str()));

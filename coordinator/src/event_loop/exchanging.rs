@@ -1,5 +1,5 @@
-//! The event loop's part in reduce-scatter steps and relayed broadcasts: it tells workers about each other, sends owners their
-//! tasks, and finds values by their content keys.
+//! Reduce-scatter and relayed broadcasts in the event loop: sends workers their peers' addresses and their reduce
+//! tasks, and looks up payloads by content key.
 
 use bytes::Bytes;
 use sheaf_cluster::exchange::{ExchangeCommand, ExchangeMessage};
@@ -158,7 +158,7 @@ impl EventLoop {
         }
     }
 
-    /// Returns the message, request or chapter with this key from any open stage.
+    /// Returns the step input, reduce request or broadcast variable with this key from any open stage.
     pub(super) fn find_payload(&self, key: &str) -> Option<Bytes> {
         let mut payloads = self.stages.values().flat_map(|entry| {
             let requests = entry.exchange.iter().flat_map(|plan| plan.tasks.iter().flatten()).map(|task| &task.request);

@@ -1,4 +1,4 @@
-//! What people are told: a job's log lines, and what a job failed of with the place in its data.
+//! Diagnostics for users: writes scheduling events to the job log, and adds the data location to job failures.
 
 use sheaf_cluster::durable::FailKind;
 use sheaf_cluster::id::{JobId, Stage};
@@ -18,12 +18,12 @@ struct Line {
     phase: String,
     step: Option<u64>,
     worker: Option<u64>,
-    /// `4..9,12..13`.
+    /// The affected shard ranges, such as `4..9,12..13`.
     shards: String,
 }
 
 impl EventLoop {
-    /// Adds the file and rows of the shard that is to blame.
+    /// Appends the file and rows of the failing shard to a message.
     pub(super) fn with_place(&self, message: String, shard: Option<(Stage, u32)>) -> String {
         let place = shard.and_then(|(stage, shard)| Some(self.stages.get(&stage)?.opening.subject.place(shard)));
         match place.filter(|place| !place.is_empty()) {
@@ -32,7 +32,7 @@ impl EventLoop {
         }
     }
 
-    /// Writes down what happened to a stage.
+    /// Records a scheduling event in the job log and the metrics.
     pub(super) fn note(&mut self, note: Note) {
         let Note { stage, step, worker, shards, what, text } = note;
         if what == What::SetAside
@@ -47,7 +47,7 @@ impl EventLoop {
         self.log(&stage.job, &Line { trouble: what.is_trouble(), what: what.name(), text, phase, step, worker, shards });
     }
 
-    /// The one way into a job's log: for who watches, and for the log of the process.
+    /// Writes a line to both the job log and the process log.
     fn log(&self, job: &JobId, line: &Line) {
         let Line { trouble, what, text, phase, step, worker, shards } = line;
         match trouble {
@@ -59,7 +59,8 @@ impl EventLoop {
         self.feeds.of(job).send(Watch::Log(v1::LogLine { time_ms, level, phase, step: *step, worker: *worker, text }));
     }
 
-    /// Keeps the kind of a worker's own fault where the engine only knows its message.
+    /// Builds the error of a failed job. It keeps the kind that the worker reported, because the scheduler only knows
+    /// the message.
     pub(super) fn fault_of(&self, job: &JobId, kind: FailKind, message: String) -> Fault {
         let own = self.stages.iter().filter(|(stage, _)| stage.job == *job).find_map(|(_, entry)| entry.fault.as_ref());
         let kind = match (kind, own) {

@@ -1,5 +1,4 @@
-//! What the loop is told and what it tells: inputs with their answers, stages that are opened and come to an end,
-//! orders for drivers; and the handle that inputs are sent by.
+//! Message types of the event loop: its inputs, its commands to drivers, and the handle for sending inputs.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,94 +20,96 @@ use crate::account::Account;
 use crate::driver::checkpoint::Position;
 use crate::host::{Host, Product};
 
-/// What the loop is told.
+/// An input to the event loop.
 #[derive(Debug)]
 pub enum Input {
-    /// Anything that needs no more than the engine.
+    /// An event that only concerns the scheduler state machine.
     Event(Event),
-    /// A worker said hello; its number goes back.
+    /// A worker has connected.
     Joined {
-        /// What it said.
+        /// The worker's handshake message.
         hello: v1::Hello,
-        /// Where it called from.
+        /// The worker's remote address.
         address: String,
         /// Its control stream.
         commands: mpsc::UnboundedSender<Result<v1::JoinClusterResponse, tonic::Status>>,
-        /// Its number.
+        /// Receives the id assigned to the worker.
         reply: oneshot::Sender<WorkerId>,
     },
-    /// Partials arrived.
+    /// A worker has pushed partials.
     Blocks(Blocks),
     /// A worker could not compute a shard.
     ShardFailed {
-        /// Who.
+        /// The reporting worker.
         worker: WorkerId,
-        /// Which stage.
+        /// The stage.
         stage: Stage,
-        /// Token that it answers.
+        /// The fencing token of the assignment.
         token: Token,
-        /// Which shard.
+        /// The shard that failed.
         shard: u32,
-        /// Why.
+        /// The error.
         fault: Fault,
     },
     /// A driver starts a stage.
     OpenStage(Box<Opening>),
-    /// A step's message is ready.
+    /// The input of a stage's next step is ready.
     StepReady(Box<ReadyStep>),
-    /// A stage has its product.
+    /// A stage has finished.
     StageDone {
-        /// Which stage.
+        /// The stage.
         stage: Stage,
-        /// What it gives.
+        /// The output of the stage.
         product: Product,
-        /// How the run went.
+        /// The report of the last step.
         report: Vec<Report>,
     },
-    /// A stage cannot go on.
+    /// A stage has failed.
     StageFailed {
-        /// Which stage.
+        /// The stage.
         stage: Stage,
-        /// Why.
+        /// The error.
         fault: Fault,
     },
-    /// Someone asks for a step's message.
+    /// A worker requests the input of a step.
     FetchMessage {
-        /// Which stage.
+        /// The stage.
         stage: Stage,
-        /// Which step.
+        /// The step.
         step: Step,
-        /// The message, unless it is over.
+        /// Receives the step input, or `None` if the step is over.
         reply: oneshot::Sender<Option<Bytes>>,
     },
-    /// Someone asks for chapters of a stage.
+    /// A worker requests broadcast variables of a stage.
     FetchChapters {
-        /// Which stage.
+        /// The stage.
         stage: Stage,
-        /// Which of them; the answer may stop earlier, but has at least one.
+        /// The indices of the variables. The response may contain only a prefix of them, but at least one.
         range: Range<u32>,
-        /// Whether large chapters are named by their keys instead of being sent.
+        /// Whether large variables are referenced by content key instead of being sent inline.
         accepts_keys: bool,
-        /// The chapters, unless the stage is over or has fewer.
+        /// Receives the variables, or `None` if the stage is over or the range is out of bounds.
         reply: oneshot::Sender<Option<v1::FetchChaptersResponse>>,
     },
-    /// Someone asks for a message, request or chapter by its key. There is no answer once its step or stage is over.
+    /// A worker requests a step input, reduce request or broadcast variable by content key. The reply is `None` once
+    /// its step or stage is over.
     FetchPayload(String, oneshot::Sender<Option<Bytes>>),
-    /// Starts drivers: given once, when the coordinator leads.
+    /// Provides the channel for starting and stopping drivers. It is sent once, when the coordinator becomes the
+    /// leader.
     Drivers(mpsc::UnboundedSender<DriverOrder>),
-    /// Someone asks who is here.
+    /// Requests the list of connected workers.
     Workers(oneshot::Sender<Vec<v1::WorkerSummary>>),
-    /// A worker is alive, and says how full it is.
+    /// A worker's heartbeat, with its cache usage.
     Beat(WorkerId, v1::Heartbeat),
-    /// Someone asks for metrics that say how things are; the answer also shows that the loop goes round.
+    /// Requests a refresh of the gauges. The reply also shows that the loop is responsive.
     Observe(oneshot::Sender<()>),
-    /// Someone asks where the time of a job went, stage by stage.
+    /// Requests the stage timings of a job.
     Accounts(JobId, oneshot::Sender<Vec<(String, Account)>>),
-    /// Someone asks why a job waits.
+    /// Requests the reason why a job is waiting.
     WhyWaiting(JobId, oneshot::Sender<Option<String>>),
 }
 
-/// A step that may begin.
+/// A step that is ready to start.
 #[derive(Debug)]
 pub struct ReadyStep {
     /// Its stage.
@@ -117,13 +118,13 @@ pub struct ReadyStep {
     pub step: Step,
     /// The number of completed steps, which is lower if attempts were aborted.
     pub completed: u64,
-    /// The message for all workers.
+    /// The step input, which is sent to all workers.
     pub message: KeyedPayload,
-    /// The chapters that are new with it.
+    /// The broadcast variables that were added for this step.
     pub chapters: Vec<KeyedPayload>,
     /// The partitions of a reduce-scatter step.
     pub exchange: Option<ExchangePlan<Bytes, KeyedPayload>>,
-    /// The state from which it was made, if that is to be a checkpoint.
+    /// The serialized state before this step, if a checkpoint is due.
     pub state: Option<Vec<u8>>,
     /// The report of the step that has just been completed, if one has.
     pub report: Option<Vec<Report>>,
@@ -151,91 +152,92 @@ pub enum ValueLabel {
     Partition(u32),
 }
 
-/// Partials of one step from one worker.
+/// The partials that one worker pushed for one step.
 #[derive(Debug)]
 pub struct Blocks {
-    /// Who.
+    /// The sending worker.
     pub worker: WorkerId,
-    /// Which stage.
+    /// The stage.
     pub stage: Stage,
-    /// Which step.
+    /// The step.
     pub step: Step,
-    /// Token that they answer.
+    /// The fencing token of the assignment.
     pub token: Token,
     /// The partials or results.
     pub blocks: Vec<PushedValue>,
-    /// Where the worker's time went.
+    /// The times that the worker reports.
     pub spent: v1::Spent,
 }
 
-/// A stage to be opened.
+/// A driver's request to start a stage.
 #[derive(Debug)]
 pub struct Opening {
-    /// Which stage.
+    /// The stage.
     pub stage: Stage,
-    /// Phase that people see.
+    /// The phase name shown to users.
     pub phase: String,
-    /// Whether others of its phase run at the same time: their steps are not told one by one.
+    /// Whether the stage may overlap with others of its phase. If so, its steps are not reported individually.
     pub beside: bool,
-    /// What there is to spread.
+    /// The shards or tasks to distribute.
     pub plan: StagePlan,
-    /// Hash of the work document.
+    /// The document hash of the stage specification.
     pub work: String,
-    /// The work itself: it knows where the rows of a shard come from.
+    /// The stage specification, which maps a shard to its source rows for error messages.
     pub subject: Arc<Work>,
-    /// The stage's thread.
+    /// The handle to the stage's aggregator thread.
     pub host: Host,
-    /// Where it goes on, and how far it is, for checkpoints; absent: it starts from the start and keeps none.
+    /// The position to resume from, which the loop updates for checkpoints. `None` if the stage does not use
+    /// checkpoints.
     pub position: Option<watch::Sender<Position>>,
-    /// What comes of it.
+    /// Receives the result of the stage.
     pub reply: oneshot::Sender<Result<Ended, Fault>>,
 }
 
 /// A finished stage.
 #[derive(Debug, Clone)]
 pub struct Ended {
-    /// What it gives.
+    /// The output of the stage.
     pub product: Product,
-    /// Steps taken.
+    /// The number of completed steps.
     pub steps: u64,
     /// Reports of all steps.
     pub reports: Vec<Vec<Report>>,
-    /// What it cost.
+    /// The timings of the stage.
     pub account: Account,
 }
 
-/// What happens to drivers.
+/// A command from the event loop to the driver supervisor.
 #[derive(Debug)]
 pub enum DriverOrder {
-    /// Take the job through its phases.
+    /// Starts a driver for the job.
     Start(JobId),
-    /// Stop and log this end.
+    /// Stops the job's driver and records the outcome.
     Stop(JobId, Stop),
 }
 
-/// Why a driver is stopped.
+/// The reason for stopping a driver.
 #[derive(Debug, Clone)]
 pub enum Stop {
-    /// The engine gave the job up.
+    /// The job failed.
     Fail(Fault),
-    /// Somebody cancelled it.
+    /// A user cancelled the job.
     Cancel,
 }
 
-/// Sends inputs to the loop; cheap to clone.
+/// A handle for sending inputs to the event loop. It is cheap to clone.
 #[derive(Debug, Clone)]
 pub struct LoopHandle {
     inputs: mpsc::UnboundedSender<Input>,
 }
 
 impl LoopHandle {
-    /// Tells the loop. After the end of the coordinator nobody listens, and nothing matters.
+    /// Sends an input. It is silently dropped if the coordinator has shut down.
     pub fn send(&self, input: Input) {
         let _ = self.inputs.send(input);
     }
 }
 
-/// Makes a loop's handle and inbox.
+/// Creates the handle and the input queue of an event loop.
 pub fn channel() -> (LoopHandle, mpsc::UnboundedReceiver<Input>) {
     let (inputs, inbox) = mpsc::unbounded_channel();
     (LoopHandle { inputs }, inbox)

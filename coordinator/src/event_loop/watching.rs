@@ -1,4 +1,4 @@
-//! What the loop counts and shows: the clocks of steps, accounts of stages, and workers as people see them.
+//! Statistics kept by the event loop: step clocks, stage timings, and per-worker activity.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -10,18 +10,18 @@ use sheaf_proto::v1;
 use super::{EventLoop, StageEntry};
 use crate::account::{Account, StepClock, WorkerAccount};
 
-/// How far back a worker's speed looks.
+/// The window over which a worker's throughput is measured.
 const RATE_WINDOW: Duration = Duration::from_secs(10);
 
-/// Jobs that have ended and whose costs are still known here.
+/// The number of ended jobs whose timings are retained.
 const REMEMBERED: usize = 100;
 
-/// What a worker has done since it joined.
+/// The activity of a worker since it joined.
 #[derive(Debug, Default)]
 pub(super) struct Doings {
     totals: WorkerAccount,
     beat: v1::Heartbeat,
-    /// Rows by the time when they were reported.
+    /// Recent row counts, each with the time at which it was reported.
     recent: VecDeque<(Instant, u64)>,
 }
 
@@ -42,7 +42,7 @@ impl Doings {
         }
     }
 
-    /// Rows per second over the last seconds; a worker that reports nothing comes down to 0.
+    /// Returns the recent throughput in rows per second. It falls to 0 if the worker stops reporting.
     fn rate(&self, now: Instant) -> f64 {
         let recent = || self.recent.iter().filter(|(then, _)| now.saturating_duration_since(*then) <= RATE_WINDOW);
         let Some((first, _)) = recent().next() else { return 0.0 };
@@ -52,20 +52,20 @@ impl Doings {
 }
 
 impl StageEntry {
-    /// What the stage has cost until now.
+    /// Returns the stage's timings up to now.
     pub(super) fn so_far(&self) -> Account {
         Account { wall_ns: self.opened.elapsed().as_nanos() as u64, ..self.account.clone() }
     }
 }
 
 impl EventLoop {
-    /// The clock of a stage's current step.
+    /// Returns the clock of a stage's current step.
     pub(super) fn clock(&mut self, stage: &Stage) -> Option<&mut StepClock> {
         self.stages.get_mut(stage)?.clock.as_mut()
     }
 
-    /// Enters a worker's report of its time, in the stage's account and, if it is of the current step, in
-    /// the step's clock.
+    /// Adds a worker's reported times to the stage's timings and, if they belong to the current step, to the step
+    /// clock.
     pub(super) fn spent(&mut self, worker: WorkerId, stage: &Stage, step: Step, spent: &v1::Spent) {
         let Some(entry) = self.stages.get_mut(stage) else { return };
         entry.account.spent(worker.0, spent, entry.steps == entry.first);
@@ -78,7 +78,7 @@ impl EventLoop {
         }
     }
 
-    /// The step that was under way is over, if one was.
+    /// Stops the clock of the current step, if there is one, and records its timings.
     pub(super) fn end_step(&mut self, stage: &Stage) {
         let Some(entry) = self.stages.get_mut(stage) else { return };
         let Some(ended) = entry.clock.take().and_then(|clock| clock.end(Instant::now(), &mut entry.account)) else { return };
@@ -90,7 +90,7 @@ impl EventLoop {
         }
     }
 
-    /// A worker is gone: nobody waits for it, and it waits for nobody.
+    /// Records that a worker has left, so that it is no longer counted as idle.
     pub(super) fn gone(&mut self, worker: WorkerId, reason: &str) {
         self.metrics.worker_left(reason);
         for clock in self.stages.values_mut().filter_map(|entry| entry.clock.as_mut()) {
@@ -98,7 +98,7 @@ impl EventLoop {
         }
     }
 
-    /// A sign of life.
+    /// Records a worker's heartbeat.
     pub(super) fn beat(&mut self, worker: WorkerId, beat: &v1::Heartbeat) {
         if let Some(entry) = self.workers.get_mut(&worker) {
             entry.doings.beat = *beat;
@@ -106,7 +106,7 @@ impl EventLoop {
         self.handle(Event::Heartbeat { worker });
     }
 
-    /// A stage ends, or is given up: notes what it cost, and gives that back.
+    /// Records and returns the timings of a stage that has finished or been abandoned.
     pub(super) fn finished(&mut self, stage: &Stage) -> Account {
         let Some(entry) = self.stages.get(stage) else { return Account::default() };
         let account = entry.so_far();
@@ -114,7 +114,7 @@ impl EventLoop {
         account
     }
 
-    /// A job has ended: what it cost is known for a while.
+    /// Retains the timings of an ended job, and evicts those of the oldest ended jobs.
     pub(super) fn remember(&mut self, job: &JobId) {
         if self.finished.contains_key(job) && !self.remembered.contains(job) {
             self.remembered.push_back(job.clone());
@@ -126,7 +126,7 @@ impl EventLoop {
         }
     }
 
-    /// What the stages of a job cost until now, finished ones first.
+    /// Returns the timings of a job's stages so far, finished stages first.
     pub(super) fn accounts(&self, job: &JobId) -> Vec<(String, Account)> {
         let mut accounts = self.finished.get(job).cloned().unwrap_or_default();
         let open = self.stages.iter().filter(|(stage, _)| stage.job == *job);
@@ -134,7 +134,7 @@ impl EventLoop {
         accounts
     }
 
-    /// Workers as people see them.
+    /// Returns the status of every connected worker.
     pub(super) fn summaries(&self) -> Vec<v1::WorkerSummary> {
         let now = Instant::now();
         let statuses = self.engine.workers();

@@ -12,13 +12,13 @@ use sheaf_records::work::merge_outputs;
 
 use crate::merge_pool::{MergePool, SMALL_PARTIAL_BYTES};
 
-/// A decoded partial of a program, or the outputs of tasks.
+/// A decoded partial of a distributed algorithm, or the outputs of one-off tasks.
 pub(super) enum MergedValue {
     Partial(Partial),
     Outputs(Vec<u8>),
 }
 
-/// The total of the current step.
+/// Accumulates the merged total of the current step.
 pub(super) struct StepMerger {
     shared: Arc<SharedState>,
     pool: MergePool,
@@ -81,7 +81,7 @@ impl SharedState {
         let merge = |left, right| match (program, left, right) {
             (Some(program), MergedValue::Partial(a), MergedValue::Partial(b)) => Ok(MergedValue::Partial(program.merge(a, b)?)),
             (None, MergedValue::Outputs(a), MergedValue::Outputs(b)) => merge_outputs(&a, &b).map(MergedValue::Outputs),
-            _ => Err(Fault::internal("blocks of two kinds met in one stage")),
+            _ => Err(Fault::internal("cannot merge a partial with task outputs in the same stage")),
         };
         self.merger.insert(shards, value.map(decode).transpose()?, merge)
     }

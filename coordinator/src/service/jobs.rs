@@ -1,4 +1,4 @@
-//! The service that people's programs call.
+//! The job service: the gRPC API with which clients submit, watch, list and cancel jobs, and inspect the cluster.
 
 mod find;
 mod submit;
@@ -30,7 +30,7 @@ pub(crate) use self::submit::{Gates, Ticket, submit};
 pub use self::summary::told;
 use self::summary::{Briefs, state_name};
 
-/// [`JobService`] over the log and the event loop.
+/// Implements [`JobService`] using the Raft log and the event loop.
 pub struct Jobs {
     context: Context,
     briefs: Briefs,
@@ -49,7 +49,7 @@ impl JobService for Jobs {
     async fn submit_job(&self, request: Request<v1::SubmitJobRequest>) -> Result<Response<v1::SubmitJobResponse>, Status> {
         let request = request.into_inner();
         let order =
-            serde_json::from_str(&request.order).map_err(|e| Status::invalid_argument(format!("malformed order: {e}")))?;
+            serde_json::from_str(&request.order).map_err(|e| Status::invalid_argument(format!("malformed job request: {e}")))?;
         let deadline_ms = (request.deadline_ms > 0).then_some(request.deadline_ms);
         let ticket = Ticket::new(request.idempotency_key, request.namespace, request.priority, deadline_ms)?;
         let spec = Spec::of(order);
@@ -68,12 +68,12 @@ impl JobService for Jobs {
         match &record.state {
             JobState::Ended(Outcome::Failed { .. } | Outcome::Cancelled) => {}
             other => {
-                let message = format!("job {job} is {}; only a failed or cancelled job can be tried again", state_name(other));
+                let message = format!("job {job} is {}; only a failed or cancelled job can be retried", state_name(other));
                 return Err(Status::failed_precondition(message));
             }
         }
         let old: Spec = self.context.documents.get(&record.spec).await.map_err(internal)?;
-        // The pinned time stays: the same order gives the same model as the first try would have.
+        // Keep the pinned time, so that the retry produces the same model as the first attempt would have.
         let spec = Spec { retry_of: Some(job.0.clone()), ..old };
         let deadline_ms = record.deadline.map(|deadline| deadline.since(record.submitted).0);
         let ticket = Ticket::new(request.idempotency_key, record.namespace, record.priority, deadline_ms)?;
@@ -91,8 +91,8 @@ impl JobService for Jobs {
         let (job, record) = find::find(&self.context, &request.into_inner().job).await?;
         let feed = self.context.feeds.of(&job);
         if record.has_ended() && feed.is_empty() {
-            // It ended under an earlier leader, whose feed is gone; the log still knows how. The feed stays empty, so that
-            // a later request for the job's log lines still loads them from the store.
+            // The job ended under a previous leader, so its feed is gone, but the log has its outcome. Leave the feed
+            // empty, so that a later request for the job's log lines still loads them from the store.
             let end = v1::WatchJobResponse { event: Some(Watch::Ended(self.ended(&record).await?)) };
             return Ok(Response::new(Box::pin(tokio_stream::once(Ok::<_, Status>(end)))));
         }
@@ -106,9 +106,9 @@ impl JobService for Jobs {
         let (job, record) = find::find(&self.context, &request.job).await?;
         let feed = self.context.feeds.of(&job);
         if record.has_ended() && feed.is_empty() {
-            // It ended under an earlier leader: the store has its lines, the log its end.
+            // The job ended under a previous leader. Its lines are in the store, and its outcome is in the Raft log.
             let mut lines = joblog::load(&self.context, &job).await.map_err(internal)?;
-            // The end is told below, whether or not it was stored in time.
+            // The final line is added below, whether or not the previous leader managed to store it.
             let end = format!("job {}", state_name(&record.state));
             let stored = lines.pop_if(|line| line.text.starts_with(&end));
             let ended = self.ended(&record).await?;
@@ -151,7 +151,7 @@ impl JobService for Jobs {
         }
         let (job, record) = find::find(&self.context, &request.into_inner().job).await?;
         if !record.has_ended() {
-            // Refused only if the job has ended meanwhile: then there is nothing to cancel.
+            // The entry is rejected only if the job has ended in the meantime, and then there is nothing to cancel.
             self.context.log.propose(Entry::CancelRequested { job: job.clone(), now: now() }).await.map_err(unavailable)?;
             self.context.events.send(Input::Event(Event::CancelRequested { job: job.clone() }));
         }
@@ -164,7 +164,7 @@ impl JobService for Jobs {
         for worker in &mut workers {
             worker.query_tasks = tasks.get(&worker.worker).copied().unwrap_or_default();
             if let Some(why) = aside.get(&worker.worker) {
-                worker.trouble = format!("worker {} is set aside for queries: {why}", worker.worker);
+                worker.trouble = format!("worker {} is excluded from queries: {why}", worker.worker);
             }
         }
         let count = |jobs: &crate::machine::Jobs| {
@@ -194,7 +194,7 @@ impl JobService for Jobs {
 }
 
 impl Jobs {
-    /// The service of a leader that has just started.
+    /// Creates the service for a leader that has just started.
     pub fn new(context: Context) -> Self {
         Self { context, briefs: Briefs::default(), gates: Gates::default(), started_ms: now().0 }
     }
@@ -209,7 +209,7 @@ impl Jobs {
     }
 }
 
-/// Sends a job's events until it has ended, nobody listens or the coordinator stops.
+/// Streams a job's events until the job ends, the client disconnects or the coordinator stops.
 async fn forward_events(feed: Arc<Feed>, events: mpsc::Sender<Result<v1::WatchJobResponse, Status>>, closing: CancellationToken) {
     let mut changes = feed.changes();
     let mut cursor = 0;
@@ -226,13 +226,13 @@ async fn forward_events(feed: Arc<Feed>, events: mpsc::Sender<Result<v1::WatchJo
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             () = events.closed() => return,
-            // Whoever listens may have gone as well.
+            // The client may already have disconnected.
             () = closing.cancelled() => return drop(events.send(Err(stopping())).await),
         }
     }
 }
 
-/// Sends a job's log lines, and goes on until it has ended if they are followed.
+/// Streams a job's log lines. With `follow`, continues until the job ends.
 async fn forward_lines(
     feed: Arc<Feed>,
     lines: mpsc::Sender<Result<v1::GetJobLogResponse, Status>>,
@@ -265,21 +265,21 @@ async fn forward_lines(
     }
 }
 
-/// Who is here.
+/// Returns the connected workers.
 async fn workers(context: &Context) -> Result<Vec<v1::WorkerSummary>, Status> {
     let (reply, workers) = oneshot::channel();
     context.events.send(Input::Workers(reply));
     workers.await.map_err(|_| Status::unavailable("the coordinator is stopping"))
 }
 
-/// Why a job waits; empty if it goes on.
+/// Returns the reason why a job is waiting, or an empty string if it is not.
 async fn waiting(context: &Context, job: &JobId) -> Result<String, Status> {
     let (reply, waiting) = oneshot::channel();
     context.events.send(Input::WhyWaiting(job.clone(), reply));
     Ok(waiting.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?.unwrap_or_default())
 }
 
-/// A kind of failure for the wire.
+/// Converts a failure kind to protobuf.
 pub fn wire_kind(kind: FailKind) -> v1::FailKind {
     match kind {
         FailKind::Job => v1::FailKind::Job,
@@ -290,7 +290,7 @@ pub fn wire_kind(kind: FailKind) -> v1::FailKind {
     }
 }
 
-/// A job error for the wire.
+/// Converts a job error to protobuf.
 pub fn wire_error(error: &JobError) -> v1::JobError {
     v1::JobError { path: error.path.clone(), message: error.message.clone(), hint: error.hint.clone().unwrap_or_default() }
 }

@@ -1,4 +1,4 @@
-//! gRPC services: decode, send, encode.
+//! The coordinator's gRPC services. Each decodes a request, forwards it, and encodes the response.
 
 pub mod jobs;
 pub mod nodes;

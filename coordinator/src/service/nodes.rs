@@ -1,5 +1,4 @@
-//! The service by which nodes get their certificates: enrolling with a join token, renewing with the
-//! certificate that they have.
+//! The node service: certificate enrollment with a join token, and renewal with an existing certificate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +13,7 @@ use tracing::{info, warn};
 
 use crate::context::{Context, now};
 
-/// [`NodeService`] over the authority and the log.
+/// Implements [`NodeService`] using the certificate authority and the Raft log.
 pub struct Nodes {
     context: Context,
     authority: Option<Arc<Authority>>,
@@ -22,7 +21,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Without `enrolling` nobody gets a certificate here.
+    /// Creates the service. Without `enrolling`, it issues no certificates.
     pub fn new(context: Context, enrolling: Option<&Enrolling>) -> Result<Self, PkiError> {
         let authority = enrolling.map(|e| Authority::open(&e.dir)).transpose()?.map(Arc::new);
         Ok(Self { context, authority, life: enrolling.map_or(Duration::ZERO, |e| e.life) })
@@ -31,12 +30,12 @@ impl Nodes {
     fn authority(&self) -> Result<&Authority, Status> {
         self.authority.as_deref().ok_or_else(|| {
             Status::failed_precondition(
-                "this coordinator gives no certificates; start it with --pki DIR, the folder of `sheaf pki init`",
+                "this coordinator does not issue certificates; start it with --pki DIR, the directory created by `sheaf pki init`",
             )
         })
     }
 
-    /// A certificate for a request, and until when it is valid.
+    /// Signs a certificate request and returns the certificate.
     fn sign(&self, authority: &Authority, request: &NodeRequest, role: Role, name: String) -> Result<String, Status> {
         let order = Order { role, name, hosts: Vec::new(), life: self.life };
         authority.sign(request, &order).map_err(wrong)
@@ -57,7 +56,7 @@ impl NodeService for Nodes {
             }
         })?;
         let node = NodeRequest::read(&asked.request).map_err(wrong)?;
-        // Made before the token is spent: a name that is wrong must not cost it.
+        // Sign before consuming the token, so that an invalid name does not use it up.
         let certificate = self.sign(authority, &node, token.role(), asked.name.clone())?;
         let expires = Millis(u64::try_from(token.expires()).unwrap_or(0).saturating_mul(1000));
         let entry = Entry::TokenUsed { token: token.digest(), key: node.key_digest(), expires, now: now() };
@@ -80,14 +79,14 @@ impl NodeService for Nodes {
         let authority = self.authority()?;
         let extensions = request.extensions();
         let (Some(peer), Some(origin)) = (extensions.get::<Peer>().cloned(), extensions.get::<Origin>().cloned()) else {
-            return Err(Status::unauthenticated("a certificate is renewed over a connection made with it"));
+            return Err(Status::unauthenticated("renewal requires a connection that is authenticated with the current certificate"));
         };
         let &[role] = peer.roles else {
-            return Err(Status::failed_precondition("on loopback there are no certificates to renew"));
+            return Err(Status::failed_precondition("loopback connections do not use certificates, so there is nothing to renew"));
         };
         let node = NodeRequest::read(&request.into_inner().request).map_err(wrong)?;
         let certificate = self.sign(authority, &node, role, peer.name.clone())?;
-        // The connection goes on under the new certificate.
+        // Extend the connection's validity to that of the new certificate.
         let until = i64::try_from(now().0 / 1000 + self.life.as_secs()).unwrap_or(i64::MAX);
         origin.validity.extend(until.min(authority.leaf().not_after));
         info!(name = peer.name, from = origin.address, "certificate renewed");
@@ -95,7 +94,7 @@ impl NodeService for Nodes {
     }
 }
 
-/// What was asked for is wrong, or the authority is.
+/// Converts a PKI error to a status: an invalid request is the client's error, and anything else is internal.
 fn wrong(error: PkiError) -> Status {
     match error {
         PkiError::Order(reason) => Status::invalid_argument(reason),

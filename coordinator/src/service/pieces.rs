@@ -1,4 +1,4 @@
-//! Partials that do not fit a message come in several: they are put together here before anybody else sees them.
+//! Reassembly of partials that are too large for one gRPC message and arrive in several pieces.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,20 +10,20 @@ use tonic::Status;
 
 use crate::merge_pool::QueueTicket;
 
-/// Largest partial, bytes.
+/// The maximum size of a partial, in bytes.
 const LARGEST: u64 = 4 << 30;
 
-/// Partials on their way; cheap to clone.
+/// The incomplete partials, by worker. It is cheap to clone.
 #[derive(Clone, Default)]
 pub struct Pieces(Arc<Mutex<HashMap<u64, Vec<Held>>>>);
 
-/// A partial of which more is to come.
+/// A partial of which some pieces are still missing.
 struct Held {
-    /// What it belongs to: a request without values.
+    /// The request without its values, which identifies the partial.
     of: PushBlocksRequest,
     spent: Option<Spent>,
     value: BytesMut,
-    /// Bytes that are still to come.
+    /// The number of bytes still missing.
     more: u64,
     /// Its share of the merge queue.
     ticket: Option<QueueTicket>,
@@ -51,10 +51,12 @@ impl Pieces {
         held.values_mut().flatten().filter(|held| held.last_piece.elapsed() >= after).for_each(|held| held.ticket = None);
     }
 
-    /// The request with its values whole; nothing while more of one is to come. The values keep `ticket` until they are dropped.
+    /// Adds a piece. Returns the request with complete values, or `None` if more pieces are expected.
+    ///
+    /// The values hold `ticket` until they are dropped.
     ///
     /// # Errors
-    /// A partial that is larger than any may be.
+    /// Fails if the partial exceeds the maximum size.
     pub(crate) fn join(
         &self,
         mut request: PushBlocksRequest,
@@ -64,10 +66,10 @@ impl Pieces {
         let (length, more) = (request.blocks[0].value.len() as u64, request.blocks[0].more);
         let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let partials = held.entry(request.worker).or_default();
-        // The sender has given up the partials of earlier steps.
+        // The sender has abandoned its partials of earlier steps.
         partials.retain(|held| held.of.stage != of.stage || held.of.step >= of.step);
         let begun = partials.iter().position(|held| held.of == of).map(|at| partials.swap_remove(at));
-        // One that does not go on where the last one ended is sent anew.
+        // If this piece does not continue where the last one ended, the sender has restarted from the beginning.
         let begun = begun.filter(|held| held.more == length.saturating_add(more));
         drop(held);
         if more == 0 && begun.is_none() {
@@ -78,7 +80,7 @@ impl Pieces {
             begun.unwrap_or_else(|| Held { of, spent: request.spent, value: BytesMut::new(), more: 0, ticket, last_piece });
         let Some(piece) = request.blocks.first_mut() else { return Ok(None) };
         if more.saturating_add(partial.value.len() as u64 + length) > LARGEST {
-            return Err(Status::resource_exhausted(format!("a partial of more than {LARGEST} bytes")));
+            return Err(Status::resource_exhausted(format!("a partial result exceeds the limit of {LARGEST} bytes")));
         }
         if partial.value.is_empty() {
             partial.value.reserve(piece.value.len() + more as usize);
@@ -94,7 +96,7 @@ impl Pieces {
         Ok(Some(attach_ticket(request, partial.ticket)))
     }
 
-    /// Forgets what a worker began to send.
+    /// Discards the incomplete partials of a worker.
     pub(crate) fn forget(&self, worker: u64) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&worker);
     }

@@ -1,5 +1,5 @@
-//! Questions in SQL: decoded, handed to whoever answers them, and the rows sent as they come. A caller that goes away
-//! takes its question along.
+//! The query service: runs ad-hoc SQL queries and streams their rows to the client. A query is cancelled when its
+//! client disconnects.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,22 +21,22 @@ use super::jobs::wire_error;
 use crate::board::{Asking, Outcome, Owner, Posted};
 use crate::context::{Context, now, stopping};
 
-/// Most partitions that an asker may want.
+/// The maximum number of partitions that a client may request.
 const MOST_PARTITIONS: usize = 1024;
 
-/// Questions that are answered at the same time.
+/// The maximum number of concurrent queries.
 const MOST: usize = 16;
 
-/// Messages that wait for a caller who reads slowly; the rest waits with whoever computes.
+/// The number of messages buffered for a slow client before backpressure applies.
 const AHEAD: usize = 4;
 
-/// Time between two words on how far an answer has come.
+/// The minimum time between two progress messages.
 const TELL_EVERY: Duration = Duration::from_millis(200);
 
-/// Room in a message for what is not rows.
+/// The maximum size of the rows in one message, which leaves space for its other fields.
 const MOST_ROW_BYTES: usize = MAX_MESSAGE_BYTES - 4096;
 
-/// [`QueryService`] over whoever answers.
+/// Implements [`QueryService`] using the query engine.
 pub struct Queries {
     context: Context,
     room: Arc<Semaphore>,
@@ -45,7 +45,7 @@ pub struct Queries {
 type Parts = mpsc::Sender<Result<v1::RunQueryResponse, Status>>;
 
 impl Queries {
-    /// The service of a leader that has just started.
+    /// Creates the service for a leader that has just started.
     pub fn new(context: Context) -> Self {
         Self { context, room: Arc::new(Semaphore::new(MOST)) }
     }
@@ -59,7 +59,7 @@ impl QueryService for Queries {
         self.context.accepting()?;
         let asking = Asking::of(&request);
         let question = Question::decode(request.into_inner())?;
-        let full = |_| Status::resource_exhausted(format!("{MOST} questions are being answered already; ask again later"));
+        let full = |_| Status::resource_exhausted(format!("the limit of {MOST} concurrent queries has been reached; try again later"));
         let room = Arc::clone(&self.room).try_acquire_owned().map_err(full)?;
         let (parts, stream) = mpsc::channel(AHEAD);
         let posted = self.context.board.post(Owner::Question(asking));
@@ -68,7 +68,7 @@ impl QueryService for Queries {
     }
 }
 
-/// What is asked, and how much of the answer is wanted.
+/// A query and the limits on its result.
 struct Question {
     request: QueryRequest,
     max_rows: u64,
@@ -87,7 +87,7 @@ impl Question {
         };
         let asked_at = || i64::try_from(now().0.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
         let now_ns = now_ns.unwrap_or_else(asked_at);
-        // One more than is sent tells whether there are more.
+        // Compute one extra row, to detect whether the result was truncated.
         let stop_after = (max_rows > 0).then(|| max_rows.saturating_add(1));
         let partitions = (partitions > 0).then(|| (partitions as usize).min(MOST_PARTITIONS));
         let request = QueryRequest { sql, tables, params, now_ns, stop_after, partitions };
@@ -96,7 +96,7 @@ impl Question {
     }
 }
 
-/// Answers until all is said, nobody listens, somebody cancels or the coordinator stops; each of them ends the work.
+/// Runs a query until it completes, the client disconnects, it is cancelled, or the coordinator stops.
 async fn answer(context: Context, question: Question, posted: Posted, parts: Parts, room: OwnedSemaphorePermit) {
     let queries = context.queries.seen_in(&posted.sight);
     let said = tokio::select! {
@@ -104,15 +104,15 @@ async fn answer(context: Context, question: Question, posted: Posted, parts: Par
         () = parts.closed() => return,
         () = context.closing.cancelled() => Err(stopping()),
         () = posted.cancel.cancelled() => {
-            Err(Status::cancelled(format!("question {} was cancelled with `sheaf jobs cancel` or in `sheaf top`", posted.id)))
+            Err(Status::cancelled(format!("query {} was cancelled with `sheaf jobs cancel` or in `sheaf top`", posted.id)))
         }
         said = say(&queries, question, &parts) => said,
     };
     posted.end(said.clone().unwrap_or_else(|status| Outcome::Failed(status.message().to_owned())));
-    // An asker who does not read may never take the last word.
+    // Release the permit first, because a client that is not reading may never receive the last message.
     drop(room);
     if let Err(status) = said {
-        // Whoever listened may have gone as well.
+        // The client may already have disconnected.
         let _ = parts.send(Err(status)).await;
     }
 }
@@ -140,12 +140,12 @@ fn wrong(error: &JobError) -> v1::QueryEnd {
     v1::QueryEnd { error: Some(wire_error(error)), ..v1::QueryEnd::default() }
 }
 
-/// Sends a part; that nobody listens any more is seen by [`answer`].
+/// Sends one part of the response. A disconnected client is detected by [`serve_query`].
 async fn send(parts: &Parts, part: Part) {
     let _ = parts.send(Ok(v1::RunQueryResponse { part: Some(part) })).await;
 }
 
-/// Sends the rows, and how far the answer has come meanwhile.
+/// Runs the query, and sends its rows and progress updates.
 async fn say_rows(queries: &dyn RunQueries, question: Question, parts: &Parts) -> Result<v1::QueryEnd, DataError> {
     let (progress, told) = watch::channel(QueryProgress::default());
     let Question { request, max_rows, max_bytes, .. } = question;
@@ -160,7 +160,7 @@ async fn say_rows(queries: &dyn RunQueries, question: Question, parts: &Parts) -
     }
 }
 
-/// Tells how far the answer has come, each time that it has come farther, for as long as anybody waits.
+/// Sends progress updates as they occur, until the future is dropped.
 async fn tell(mut told: watch::Receiver<QueryProgress>, parts: &Parts) -> std::convert::Infallible {
     while told.changed().await.is_ok() {
         let QueryProgress { stages, stages_done, tasks, tasks_done } = *told.borrow_and_update();
@@ -184,7 +184,7 @@ async fn stream_rows(mut answer: QueryRows, max_rows: u64, max_bytes: u64, parts
             if piece.len() > MOST_ROW_BYTES {
                 return Err(DataError::input(
                     "query",
-                    format!("{} rows of {} bytes do not fit a message", slice.num_rows(), piece.len()),
+                    format!("{} rows with a total of {} bytes exceed the maximum message size", slice.num_rows(), piece.len()),
                 ));
             }
             if end.bytes + piece.len() as u64 > max_bytes {
@@ -203,7 +203,7 @@ async fn stream_rows(mut answer: QueryRows, max_rows: u64, max_bytes: u64, parts
     Ok(end)
 }
 
-/// What callers are told of trouble that is not their question's.
+/// Converts an error that is not a mistake in the query text to a gRPC status.
 fn status(error: DataError) -> Status {
     let fault = Fault::from(error);
     match fault.kind {

@@ -68,7 +68,7 @@ struct PoolWorker {
     commands: Commands,
     /// The tasks that were sent and not answered. Dropping a sender reports the loss of the worker.
     pending: HashMap<u64, oneshot::Sender<v1::SchemaTaskResult>>,
-    /// Whether a failure has been logged. Later ones are only counted.
+    /// Whether a failure of this worker has been logged. Later failures are only counted.
     has_failed: bool,
 }
 

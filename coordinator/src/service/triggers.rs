@@ -1,4 +1,4 @@
-//! The service by which triggers are added, listed and removed.
+//! The trigger service: the gRPC API for adding, listing and removing triggers.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 
 use crate::duty::Triggers;
 
-/// [`TriggerService`] over the log. A change is a task of its own: a caller who goes away does not cut it off.
+/// Implements [`TriggerService`]. Each change runs as a separate task, so that a client disconnect cannot interrupt it.
 pub struct TriggerDesk(pub Arc<Triggers>);
 
 #[tonic::async_trait]
@@ -35,7 +35,7 @@ impl TriggerService for TriggerDesk {
         request: Request<v1::RemoveTriggerRequest>,
     ) -> Result<Response<v1::RemoveTriggerResponse>, Status> {
         let (triggers, name) = (Arc::clone(&self.0), request.into_inner().name);
-        let unknown = Status::not_found(format!("there is no trigger `{name:.100}`; `sheaf triggers list` shows them"));
+        let unknown = Status::not_found(format!("trigger `{name:.100}` not found; run `sheaf triggers list` to list the triggers"));
         let removed = tokio::spawn(async move { triggers.remove(&name).await }).await;
         removed
             .map_err(Fault::internal)

@@ -1,4 +1,4 @@
-//! The service that workers dial.
+//! The worker service: the gRPC API with which workers join the cluster, fetch inputs and push partials.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,13 +29,14 @@ use crate::merge_pool::{QueueTicket, SMALL_PARTIAL_BYTES};
 /// The time without a further piece after which a partial no longer keeps other senders waiting.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 
-/// [`WorkerService`] over the event loop.
+/// Implements [`WorkerService`] using the event loop.
 pub struct Workers {
-    /// Shared things.
+    /// The coordinator's shared state.
     pub context: Context,
-    /// Hash of our own kernel self-test: a worker whose hash differs computes other bits.
+    /// The hash of the coordinator's kernel self-test. A worker with a different hash would not give bit-for-bit
+    /// identical results.
     pub kernels: String,
-    /// Partials that are on their way.
+    /// Reassembles partials that arrive in several pieces.
     pub pieces: Pieces,
     /// The workers that accept schema inference tasks.
     pub schema_pool: Arc<SchemaPool>,
@@ -81,11 +82,11 @@ impl WorkerService for Workers {
         let address = request.extensions().get::<Origin>().map_or_else(String::new, |origin| origin.address.clone());
         let mut reports = request.into_inner();
         let Some(Report::Hello(hello)) = reports.message().await?.and_then(|r| r.report) else {
-            return Err(Status::invalid_argument("a worker says hello first"));
+            return Err(Status::invalid_argument("the first message from a worker must be a hello"));
         };
         if hello.kernels != self.kernels {
             return Err(Status::failed_precondition(format!(
-                "the worker's kernels compute other bits than the coordinator's (self-test {} instead of {}); use the same build and a supported processor",
+                "the worker's numerical kernels give different results than the coordinator's (self-test {} instead of {}); use the same build and a supported processor",
                 hello.kernels, self.kernels
             )));
         }
@@ -99,7 +100,7 @@ impl WorkerService for Workers {
             listen(worker, reports, events).await;
             pieces.forget(worker.0);
         });
-        // A stream without an end would keep a coordinator that stops from ending.
+        // End the stream at shutdown, or it would keep the coordinator from stopping.
         let outgoing = UnboundedReceiverStream::new(outgoing);
         let until_closing = futures::StreamExt::take_until(outgoing, self.context.closing.clone().cancelled_owned());
         Ok(Response::new(Box::pin(until_closing)))
@@ -115,7 +116,7 @@ impl WorkerService for Workers {
         }
         let documents = &self.context.documents;
         let document = match piece {
-            // Whoever asks for pieces checks the hash of the whole.
+            // A worker that fetches pieces verifies the hash of the whole document itself.
             Some(v1::Piece { from, most }) => documents.piece(&hash, from..from.saturating_add(most)).await,
             None => documents.get_bytes(&hash).await.map(|document| (document, 0)),
         };
@@ -151,7 +152,7 @@ impl WorkerService for Workers {
         let (range, accepts_keys) = (request.from..request.to, request.accepts_keys);
         self.context.events.send(Input::FetchChapters { stage, range, accepts_keys, reply });
         let chapters = chapters.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
-        let chapters = chapters.ok_or_else(|| Status::not_found("the stage is over, or has not so many chapters"))?;
+        let chapters = chapters.ok_or_else(|| Status::not_found("the stage is over or does not have the requested broadcast variables"))?;
         self.context.metrics.chapters_sent(chapters.chapters.iter().map(Bytes::len).sum());
         Ok(Response::new(chapters))
     }
@@ -169,9 +170,9 @@ impl WorkerService for Workers {
         scheduler.joined(&name, Member { threads, memory: memory_bytes }).await;
         let following = Following { name, scheduler };
         let signals = tokio_stream::wrappers::BroadcastStream::new(signals).map(move |signal| {
-            // The worker is a member for as long as somebody sends it signals.
+            // The stream owns the membership, so the worker leaves the query engine when the stream is dropped.
             let _member = &following;
-            // Whoever missed signals has missed reasons to poll, which it does anyway.
+            // A lagging worker gets a signal to poll for tasks in place of the signals that it missed.
             Ok(v1::FollowQueriesResponse { signal: Some(signal.map_or(wire_signal(Signal::Work), wire_signal)) })
         });
         let until_closing = futures::StreamExt::take_until(signals, self.context.closing.clone().cancelled_owned());
@@ -225,7 +226,7 @@ impl WorkerService for Workers {
     }
 }
 
-/// A worker in the query engine.
+/// A worker's membership in the query engine. Dropping it reports the worker as lost.
 struct Following {
     name: String,
     scheduler: Scheduler,
@@ -264,7 +265,7 @@ fn blocks(request: v1::PushBlocksRequest) -> Result<Blocks, Missing> {
     Ok(Blocks { worker: WorkerId(request.worker), stage, step: Step(request.step), token, blocks, spent })
 }
 
-/// Reads a worker's reports until its stream ends, which is its loss.
+/// Forwards a worker's reports until its stream ends, and then reports the worker as lost.
 async fn listen(worker: WorkerId, mut reports: Streaming<v1::JoinClusterRequest>, events: LoopHandle) {
     let reason = loop {
         match reports.next().await {
@@ -282,7 +283,7 @@ async fn listen(worker: WorkerId, mut reports: Streaming<v1::JoinClusterRequest>
 
 fn input(worker: WorkerId, report: Report) -> Result<Input, Missing> {
     Ok(match report {
-        Report::Hello(_) => return Err(Missing("a first hello: it sent a second one")),
+        Report::Hello(_) => return Err(Missing("a valid report (the worker sent a second hello)")),
         Report::Heartbeat(beat) => Input::Beat(worker, beat),
         Report::Leaving(_) => Input::Event(Event::DrainRequested { worker }),
         Report::Prepared(prepared) => {

@@ -1,4 +1,4 @@
-//! The other models that limits compare with.
+//! Baseline models, which metric thresholds and promotions compare against.
 
 use sheaf_job::{Job, JobError};
 use sheaf_records::artifact::Artifact;
@@ -9,14 +9,18 @@ use sheaf_records::registry::{Registry, RegistryError};
 
 const PLACE: &str = "evaluate.limits";
 
-/// A word alone is an alias of the model that the job publishes or measures.
+/// Returns the full reference of a baseline. A name without `@` is an alias of the model that the job publishes or
+/// evaluates.
 pub fn reference(job: &Job, name: &str) -> String {
     let published = job.publish.as_ref().and_then(|publish| publish.model.as_deref());
     let own = published.or_else(|| job.model.as_ref()?.split('@').next()).unwrap_or(&job.name);
     if name.contains('@') { name.to_owned() } else { format!("{own}@{name}") }
 }
 
-/// The model that a limit names. An alias of the job's own need not be there: the first model has nothing to be compared with.
+/// Loads a baseline model.
+///
+/// Returns `None` if an alias of the job's own model does not exist yet, because the first version has nothing to
+/// compare against.
 pub async fn find(
     registry: &Registry,
     documents: &Documents,
@@ -34,11 +38,11 @@ pub async fn find(
     }
 }
 
-/// Its classes must be those of the job, or their numbers, as imported models have them.
+/// Checks that a baseline has the same classes as the job's model, or their indices, as imported models do.
 pub fn alike(model: &ModelId, theirs: &[String], own: &[String]) -> Result<(), JobError> {
     if theirs == own || theirs.iter().cloned().eq((0..own.len()).map(|class| class.to_string())) {
         return Ok(());
     }
-    let message = format!("{} has the classes {}, this model {}", model.pinned(), theirs.join(", "), own.join(", "));
-    Err(JobError::at(PLACE, message).hint("set the limit by a number"))
+    let message = format!("{} has the classes {}, but this model has {}", model.pinned(), theirs.join(", "), own.join(", "));
+    Err(JobError::at(PLACE, message).hint("use a numeric limit instead"))
 }

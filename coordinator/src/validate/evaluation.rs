@@ -1,4 +1,4 @@
-//! What a job wants to know of its model, against the task, the prepared columns and the registry.
+//! Validation of the `evaluate` section against the task, the prepared columns and the model registry.
 
 use sheaf_dataflow::features::Type;
 use sheaf_dataflow::measures::Own;
@@ -13,7 +13,7 @@ use sheaf_records::fault::Fault;
 
 use super::{Sources, baseline, place_of, unknown_metric};
 
-/// Checks all of `evaluate` but the names of its metrics.
+/// Checks everything in `evaluate` except the names of its metrics.
 pub async fn check(sources: &Sources<'_>, job: &Job, task: Task, planned: &Planned) -> Result<(), Fault> {
     let evaluate = &job.evaluate;
     let of_two = [
@@ -24,12 +24,12 @@ pub async fn check(sources: &Sources<'_>, job: &Job, task: Task, planned: &Plann
     let mut errors: Vec<JobError> = Own::plan(job, &planned.schema, task).err().into_iter().collect();
     for (key, _) in of_two.into_iter().filter(|(_, is_asked)| *is_asked && task != Task::Binary) {
         let error =
-            JobError::at(format!("evaluate.{key}"), format!("`{key}` is for two classes, and the task is {}", task.name()));
-        errors.push(error.hint(if key == "fairness" { "`slices` measures any model by groups" } else { "leave it out" }));
+            JobError::at(format!("evaluate.{key}"), format!("`{key}` requires binary classification, but the task is {}", task.name()));
+        errors.push(error.hint(if key == "fairness" { "use `slices` to evaluate any model by group" } else { "remove it" }));
     }
     if task == Task::Cluster && evaluate.explain.is_some() {
-        let message = "`explain` is not for clusters: a shuffled row joins another one, and measures as well as before";
-        errors.push(JobError::at("evaluate.explain", message).hint("compare their centres: `sheaf models show`"));
+        let message = "`explain` is not supported for clustering, because a row with a permuted feature just joins another cluster and scores as well as before";
+        errors.push(JobError::at("evaluate.explain", message).hint("compare the cluster centers with `sheaf models show`"));
     }
     if let Some(name) =
         evaluate.explain.as_ref().and_then(|explain| explain.metric.as_ref()).filter(|name| Metric::parse(task, name).is_err())
@@ -44,17 +44,17 @@ pub async fn check(sources: &Sources<'_>, job: &Job, task: Task, planned: &Plann
         let other_task = (artifact.model.task() != task).then(|| format!("its task is {}", artifact.model.task().name()));
         if let Some(why) = other_task.or_else(|| compiled.err().map(|error| Fault::from(error).message)) {
             let (place, instead) = match evaluate.contest.as_ref().is_some_and(|contest| contest.alias == *name) {
-                true => ("publish.promote", "leave `promote` out this once"),
-                false => ("evaluate.limits", "set the limit by a number"),
+                true => ("publish.promote", "remove `promote` for this run"),
+                false => ("evaluate.limits", "use a numeric limit instead"),
             };
-            let error = JobError::at(place, format!("{} cannot be measured over these rows: {why}", model.pinned()));
-            errors.push(error.hint(format!("keep its columns in `prepare`, under `columns.ignore`, or {instead}")));
+            let error = JobError::at(place, format!("{} cannot be evaluated on these rows: {why}", model.pinned()));
+            errors.push(error.hint(format!("keep its columns in `prepare` and list them under `columns.ignore`, or {instead}")));
         }
     }
     if errors.is_empty() { Ok(()) } else { Err(Fault::job(errors)) }
 }
 
-/// The columns that slice rows, each with its place in the job.
+/// Returns the columns that are used for slicing, each with its path in the job file.
 fn sliced(job: &Job) -> impl Iterator<Item = (String, &String)> {
     let asked = job.evaluate.slices.iter().enumerate().map(|(i, columns)| (format!("evaluate.slices[{i}]"), columns));
     let fair = job
@@ -67,17 +67,18 @@ fn sliced(job: &Job) -> impl Iterator<Item = (String, &String)> {
     asked.chain(fair).chain(limited).flat_map(|(place, columns)| columns.iter().map(move |column| (place.clone(), column)))
 }
 
+/// Returns an error if a column does not exist or cannot be used for slicing.
 pub(super) fn unsliceable(place: String, column: &str, planned: &Planned) -> Option<JobError> {
     let Ok(field) = planned.schema.field_with_name(column) else {
         let names = planned.schema.fields().iter().map(|field| field.name().as_str());
         return Some(JobError::at(place, format!("column `{column}` not found")).hint(meant(
             column,
             names,
-            "the prepared rows have",
+            "available columns:",
         )));
     };
     let error = || {
-        JobError::at(place, format!("column `{column}` has no single values to slice by")).hint("make groups of it in `prepare`")
+        JobError::at(place, format!("cannot slice by column `{column}` because it is not a scalar column")).hint("derive a grouping column from it in `prepare`")
     };
     matches!(Type::of(field.data_type()), None | Some(Type::Vector)).then(error)
 }

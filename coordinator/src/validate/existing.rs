@@ -1,4 +1,5 @@
-//! A job with an existing model: the model resolved once, and all that the job wants of it checked against the data.
+//! Validation of a job that uses an existing model. The model is resolved once, and the job is checked against it and
+//! the data.
 
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::pipeline::ColumnUse;
@@ -16,7 +17,7 @@ use sheaf_score::watcher::Watcher;
 use super::{Plan, Sources, check_errors, describe, metric_errors, place_of, sections};
 use crate::driver::evaluated;
 
-/// Plans a job with the model that `reference` names, or with the one that was resolved before.
+/// Plans a job with the model that `reference` names, or with `pinned` if the model was already resolved.
 pub async fn plan_with(
     sources: &Sources<'_>,
     job: &Job,
@@ -78,12 +79,12 @@ async fn resolve(sources: &Sources<'_>, job: &Job, reference: &str) -> Result<Ex
     }
 }
 
-/// What the job wants written beside predictions that a model of this record does not have.
+/// Returns an error if the job requests prediction details that the model's learner does not provide.
 fn refused(job: &Job, record: &Record) -> Option<JobError> {
     job.predict.as_ref()?.details.refused_by(&record.job.train.as_ref()?.algorithm)
 }
 
-/// An error that points at what came from the model's record points at the model.
+/// Redirects an error to the `model` key if it concerns a setting that was inherited from the model's record.
 fn of_model(job: &Job, reference: &str, error: JobError) -> JobError {
     let own = match error.path.split('.').collect::<Vec<_>>().as_slice() {
         ["prepare", ..] => job.prepare.is_some(),
@@ -99,14 +100,14 @@ fn of_model(job: &Job, reference: &str, error: JobError) -> JobError {
     }
 }
 
-/// A model that was trained without a target cannot be measured.
+/// Returns an error if the job evaluates a model that was trained without a target.
 fn measurable(existing: &Existing, artifact: &Artifact) -> Option<JobError> {
-    let error = || JobError::at("model", "the model was trained without a target: there is nothing to measure it by");
+    let error = || JobError::at("model", "the model was trained without a target, so it cannot be evaluated");
     let missing = existing.evaluates() && artifact.pipeline.target.is_none() && task_of(artifact) != Task::Cluster;
-    missing.then(|| error().hint("let it score rows: add `predict`, and remove `evaluate`"))
+    missing.then(|| error().hint("to score rows, add `predict` and remove `evaluate`"))
 }
 
-/// Errors that need no data.
+/// Returns the errors that can be found without data.
 fn static_errors(job: &Job, artifact: &Artifact) -> Vec<JobError> {
     let beside = [
         ("split", job.split.is_some()),
@@ -118,26 +119,26 @@ fn static_errors(job: &Job, artifact: &Artifact) -> Vec<JobError> {
         ("columns.target_transform", job.columns.target_transform.is_some()),
     ];
     let refused =
-        |path: &str| JobError::at(path, format!("`{path}` beside `model`: the model is as it is, and every row is `test`"));
+        |path: &str| JobError::at(path, format!("`{path}` cannot be combined with `model`: the existing model is used unchanged, and every row is `test`"));
     let mut errors: Vec<JobError> = beside.iter().filter(|(_, there)| *there).map(|(path, _)| refused(path)).collect();
     errors.extend(metric_errors(job, task_of(artifact)));
     if !job.evaluate.measures("test") {
-        let error = JobError::at("evaluate.segments", "there is nothing to measure: with `model` every row is `test`");
+        let error = JobError::at("evaluate.segments", "there is nothing to evaluate: with `model` every row is `test`");
         errors.push(error.hint("remove `segments`"));
     }
     for limit in job.evaluate.limits.iter().filter(|limit| limit.segment != "test") {
-        let message = format!("there is no {} segment: with `model` every row is `test`", limit.segment);
-        errors.push(JobError::at(place_of(limit), message).hint(format!("write `test.{}`", limit.metric)));
+        let message = format!("there is no {} split: with `model` every row is `test`", limit.segment);
+        errors.push(JobError::at(place_of(limit), message).hint(format!("use `test.{}`", limit.metric)));
     }
     errors
 }
 
-/// The task of a model, as metrics know it.
+/// Returns the task of a model.
 fn task_of(artifact: &Artifact) -> Task {
     artifact.model.task()
 }
 
-/// Whether the prepared rows have what measuring the model and writing its features read.
+/// Checks that the prepared rows have the columns needed to evaluate the model and to write its features.
 fn fits(sources: &Sources<'_>, existing: &Existing, artifact: &Artifact, planned: &Planned, now_ns: i64) -> Result<(), JobError> {
     if !existing.evaluates() && existing.job.write.features.is_none() {
         return Ok(());
@@ -148,7 +149,7 @@ fn fits(sources: &Sources<'_>, existing: &Existing, artifact: &Artifact, planned
     compiled.map(drop).map_err(|error| JobError::at("model", Fault::from(error).message))
 }
 
-/// The rows of the `predict` section, with what the model reads of them.
+/// Plans the rows of the `predict` section, and checks that the model can read them.
 async fn scored(sources: &Sources<'_>, existing: &Existing, artifact: Artifact, now_ns: i64) -> Result<Option<Planned>, Fault> {
     let Some(section) = &existing.job.predict else { return Ok(None) };
     let planned = sections::plan_rows(sources.stores, &existing.job, section, now_ns).await?;
@@ -165,7 +166,7 @@ async fn scored(sources: &Sources<'_>, existing: &Existing, artifact: Artifact, 
     }
 }
 
-/// Every prepared column, and whether the model reads it.
+/// Describes each prepared column and whether the model reads it.
 pub(super) fn uses(artifact: &Artifact, planned: &Planned) -> Vec<ColumnUse> {
     let target = artifact.pipeline.target.as_ref().map(|target| target.column.as_str());
     let of = |column: &ColumnSpec| {
@@ -174,7 +175,7 @@ pub(super) fn uses(artifact: &Artifact, planned: &Planned) -> Vec<ColumnUse> {
         let is_target = target == Some(name.as_str());
         let (role, why) = match (read, is_target) {
             (true, _) => ("feature", "the model reads it"),
-            (_, true) => ("target", "the model is measured by it"),
+            (_, true) => ("target", "the model is evaluated against it"),
             _ => ("", "the model does not read it"),
         };
         let data_type = column.kind.clone();

@@ -1,4 +1,4 @@
-//! The section `monitor` against the task and the prepared columns.
+//! Validation of the `monitor` section against the task and the prepared columns.
 
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::pipeline::ColumnUse;
@@ -19,7 +19,7 @@ use super::evaluation::{self, unsliceable};
 use super::{Sources, unknown_metric};
 use crate::driver::evaluated;
 
-/// What can be said before there is a model.
+/// Runs the checks that do not need a trained model.
 pub(super) fn check(job: &Job, task: Task, planned: &Planned) -> Result<(), Fault> {
     let Some(monitor) = &job.monitor else { return Ok(()) };
     let columns =
@@ -43,8 +43,8 @@ pub(super) fn check(job: &Job, task: Task, planned: &Planned) -> Result<(), Faul
     let is_given = |name: &str| gives.contains(&name) || (task == Task::Multiclass && name.starts_with("probability_"));
     for name in columns(&monitor.prediction).iter().filter(|name| !is_given(name)) {
         errors.push(
-            JobError::at("monitor.prediction", format!("the model gives no column `{name}`"))
-                .hint(format!("it gives {}", gives.join(" and "))),
+            JobError::at("monitor.prediction", format!("the model has no output column `{name}`"))
+                .hint(format!("its outputs are {}", gives.join(" and "))),
         );
     }
     let unknown = monitor
@@ -53,13 +53,13 @@ pub(super) fn check(job: &Job, task: Task, planned: &Planned) -> Result<(), Faul
         .filter(|bound| job.evaluate.is_built_in(&bound.metric) && Metric::parse(task, &bound.metric).is_err());
     errors.extend(unknown.map(|bound| unknown_metric("monitor.quality".to_owned(), &bound.metric, task)));
     if task != Task::Binary && !monitor.fairness.is_empty() {
-        let error = JobError::at("monitor.fairness", format!("`fairness` is for two classes, and the task is {}", task.name()));
-        errors.push(error.hint("`slices` watches any model by groups"));
+        let error = JobError::at("monitor.fairness", format!("`fairness` requires binary classification, but the task is {}", task.name()));
+        errors.push(error.hint("use `slices` to monitor any model by group"));
     }
     if errors.is_empty() { Ok(()) } else { Err(Fault::job(errors)) }
 }
 
-/// Limits on drift that name a column which the model will not read, or a time.
+/// Checks that drift thresholds name only columns that the model reads as numeric or categorical features.
 pub(super) fn check_read(job: &Job, columns: &[ColumnUse]) -> Result<(), JobError> {
     let is_read = |name: &String| {
         columns.iter().any(|column| {
@@ -69,12 +69,12 @@ pub(super) fn check_read(job: &Job, columns: &[ColumnUse]) -> Result<(), JobErro
     let unread =
         job.monitor.iter().flat_map(|monitor| &monitor.drift).flat_map(|bound| &bound.columns).find(|name| !is_read(name));
     unread.map_or(Ok(()), |name| {
-        Err(JobError::at("monitor.drift", format!("the model does not read `{name}` as a number or a category"))
-            .hint("`slices` keeps the shares of any column's values"))
+        Err(JobError::at("monitor.drift", format!("the model does not use `{name}` as a numeric or categorical feature"))
+            .hint("use `slices` to track the value frequencies of any column"))
     })
 }
 
-/// All that a job needs which monitors an existing model.
+/// Validates a job that monitors an existing model.
 pub(super) async fn check_look(
     sources: &Sources<'_>,
     existing: &Existing,
@@ -89,7 +89,7 @@ pub(super) async fn check_look(
     let planned = plan(&job, sources.stores, planned.now_ns).await.map_err(|error| match error {
         DataError::Job(error) if !error.path.starts_with("tables.") => {
             let wanted = job.columns.key.iter().chain(&job.columns.target).cloned().collect::<Vec<_>>().join(", ");
-            JobError::at("monitor.labels", error.message).hint(format!("labels are a table with the columns {wanted}")).into()
+            JobError::at("monitor.labels", error.message).hint(format!("the labels table must have the columns {wanted}")).into()
         }
         other => Fault::from(other),
     })?;
@@ -97,7 +97,7 @@ pub(super) async fn check_look(
     evaluation::check(sources, &job, task, &planned).await
 }
 
-/// Who watches the rows of such a job, and what is made of them.
+/// Returns the monitor of a monitoring job, and the scoring operation that collects its counts.
 pub async fn watched(
     registry: &Registry,
     existing: &Existing,
@@ -111,7 +111,7 @@ pub async fn watched(
     Ok((watcher, Rows::Scores(Box::new(scorer))))
 }
 
-/// The job over those of its rows that have labels, if some may.
+/// Returns the job restricted to its labeled rows, or `None` if there can be no labels.
 pub fn labelled(existing: &Existing, artifact: &Artifact, planned: &Planned) -> Result<Option<Job>, JobError> {
     let columns: Vec<&str> = planned.schema.fields().iter().map(|field| field.name().as_str()).collect();
     Ok(existing.labelled(&columns)?.filter(|_| artifact.pipeline.target.is_some()))

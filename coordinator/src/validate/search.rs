@@ -1,4 +1,6 @@
-//! A search against the data: every learner, and every listed value and end of a range of a feature step, must fit the columns.
+//! Validation of a hyperparameter search against the data.
+//!
+//! Every learner must be compatible with the columns, as must every listed value and range endpoint of a feature step.
 
 use sheaf_dataflow::pipeline::Fitting;
 use sheaf_dataflow::plan::Planned;
@@ -12,10 +14,10 @@ use super::{static_errors, unfit};
 pub fn check(job: &Job, planned: &Planned) -> Result<(), Fault> {
     let Some(tune) = &job.tune else { return Ok(()) };
     if job.train.is_none() || tune.learners.is_empty() || !(1..=MOST_TRIALS).contains(&tune.trials) {
-        return Err(JobError::at("tune", format!("a search has a learner, and from 1 to {MOST_TRIALS} trials")).into());
+        return Err(JobError::at("tune", format!("a search requires a learner and between 1 and {MOST_TRIALS} trials")).into());
     }
     let refusal = |candidate: &Candidate, place: String| {
-        // Values that do not go together are trials that fail.
+        // An invalid combination of values is not an error here. It becomes a failed trial.
         let own = job.of_candidate(candidate).ok()?;
         let of_features = || {
             Fitting::new(&own, &planned.schema).map_or_else(|errors| errors.into_iter().next(), |fitting| unfit(&own, &fitting))

@@ -1,5 +1,5 @@
-//! What a job writes and scores, checked before it runs: folders that may be replaced, and rows that have what the
-//! model reads.
+//! Validation of the `write` and `predict` sections: outputs must be writable, and the rows to score must have the
+//! model's input columns.
 
 use std::collections::HashSet;
 
@@ -16,7 +16,7 @@ use sheaf_records::fault::Fault;
 use sheaf_records::order::{ModelId, in_section, of_section, writer};
 use sheaf_records::output::Target;
 
-/// Folders of the job that it may not write or replace.
+/// Returns an error for each output directory that the job may not write or replace.
 pub async fn folders(stores: &Stores, job: &Job) -> Vec<JobError> {
     let all = [
         ("predict", "predict.to", job.predict.as_ref().map(|section| (&section.to, section.mode, section.format))),
@@ -26,7 +26,7 @@ pub async fn folders(stores: &Stores, job: &Job) -> Vec<JobError> {
     let mut refused = Vec::new();
     for (section, path, place) in all {
         let Some((to, mode, format)) = place else { continue };
-        // Written by the same section of the same job, and by nobody else.
+        // Only the same section of the same job may replace an output.
         let target = Target { to: to.clone(), mode, format, writer: writer(job, section), token: String::new() };
         if let Err(fault) = target.check(stores).await {
             refused.push(match fault.errors.into_iter().next() {
@@ -38,8 +38,9 @@ pub async fn folders(stores: &Stores, job: &Job) -> Vec<JobError> {
     refused
 }
 
-/// Plans the rows that the section scores, read as those of training (`trained`) are; they must have the columns that the
-/// model reads, by their use in training.
+/// Plans the rows that the `predict` section scores, with the read options used in training (`trained`).
+///
+/// Fails if they lack a column that the model reads.
 pub async fn plan_scored(
     stores: &Stores,
     job: &Job,
@@ -82,10 +83,10 @@ pub fn scoring_job(job: &Job, trained: &Planned) -> Job {
     job
 }
 
-/// Roles that only training needs.
+/// The column roles that are not model inputs.
 const BESIDE: [&str; 4] = ["target", "weight", "split", "key"];
 
-/// Whether scoring needs a column that is used.
+/// Returns whether a used column is a model input, which scoring needs too.
 pub fn is_feature(column: &ColumnUse) -> bool {
     column.role.split(", ").all(|role| !BESIDE.contains(&role))
 }
@@ -95,7 +96,7 @@ pub async fn plan_rows(stores: &Stores, job: &Job, section: &PredictSection, now
     if let Some(condition) = &section.filter {
         condition::check(condition, "predict.where")?;
     }
-    // Which model scores them makes no difference to the rows.
+    // The rows do not depend on the model, so a placeholder is sufficient.
     let order = of_section(job, section, ModelId::default())?;
     plan(&order.job, stores, now_ns).await.map_err(|error| match error {
         DataError::Job(error) => in_section(section, error).into(),
@@ -103,17 +104,17 @@ pub async fn plan_rows(stores: &Stores, job: &Job, section: &PredictSection, now
     })
 }
 
-/// Errors for columns that the rows lack: those that the model reads, the key, and those to keep.
+/// Checks that the rows have the model's input columns, the key columns and the columns in `keep`.
 fn has_columns(planned: &Planned, read: &[&str], job: &Job, section: &PredictSection) -> Result<(), Vec<JobError>> {
     let names: Vec<&str> = planned.dataset.columns.iter().map(|c| c.name.as_str()).collect();
     let at = if section.from.is_some() { "predict.from" } else { "predict" };
     let read = read.iter().map(|name| (at, *name, format!("the model reads column `{name}`")));
-    let key = job.columns.key.iter().map(|name| (at, name.as_str(), format!("the key has column `{name}`")));
-    let keep = section.keep.iter().map(|name| ("predict.keep", name.as_str(), format!("column `{name}` is to be kept")));
+    let key = job.columns.key.iter().map(|name| (at, name.as_str(), format!("the key includes column `{name}`")));
+    let keep = section.keep.iter().map(|name| ("predict.keep", name.as_str(), format!("`keep` lists column `{name}`")));
     let mut errors = Vec::new();
     for (path, name, what) in read.chain(key).chain(keep).filter(|(_, name, _)| !names.contains(name)) {
-        let error = JobError::at(path, format!("{what}, which the rows to be scored do not have"));
-        errors.push(error.hint(meant(name, names.iter().copied(), "the rows have")));
+        let error = JobError::at(path, format!("{what}, which is missing from the rows to score"));
+        errors.push(error.hint(meant(name, names.iter().copied(), "available columns:")));
     }
     if errors.is_empty() { Ok(()) } else { Err(errors) }
 }

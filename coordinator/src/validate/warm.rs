@@ -1,5 +1,7 @@
-//! A job whose training goes on from a model (`train.warm_start`): the model resolved once, its features, columns and
-//! classes taken as they are, and all that would change them refused before anything runs.
+//! Warm start validation, for a job that continues training from an earlier model (`train.warm_start`).
+//!
+//! The model is resolved once. Its features, columns and classes are reused unchanged, and any setting that would
+//! change them is rejected before the job runs.
 
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::pipeline::Fitting;
@@ -18,10 +20,10 @@ use sheaf_records::registry::{Record, RegistryError};
 use super::existing::uses;
 use super::{Plan, Sources, check_errors, describe, sections, static_errors, unfit};
 
-/// Where the model is named.
+/// The path of the warm-start model in the job file.
 const PLACE: &str = "train.warm_start";
 
-/// Plans a job that goes on from the model that `reference` names, or from the one that was resolved before.
+/// Plans a job that continues from the model that `reference` names, or from `pinned_model` if it was already resolved.
 pub async fn plan_with(
     sources: &Sources<'_>,
     job: &Job,
@@ -72,13 +74,13 @@ pub async fn plan_with(
     Ok(Plan { earlier: Some(ModelId::of(reference, &record)), planned: Some(planned), ..plan })
 }
 
-/// What is trained must be what was trained.
+/// Returns an error unless the job's learner and parameters can continue the earlier model.
 fn of_training(train: &Train, record: &Record, artifact: &Artifact, reference: &str) -> Option<JobError> {
     let before = record.job.train.as_ref();
     let algorithm = before.map_or("no algorithm", |before| before.algorithm.as_str());
     if algorithm != train.algorithm || !matches!(artifact.model.bare(), Model::Trees(_)) {
-        let message = format!("{reference} was trained with `{algorithm}`: `{}` cannot go on from it", train.algorithm);
-        return Some(JobError::at(PLACE, message).hint("name a model of the same algorithm, or leave `warm_start` out"));
+        let message = format!("{reference} was trained with `{algorithm}`, so `{}` cannot continue from it", train.algorithm);
+        return Some(JobError::at(PLACE, message).hint("use a model of the same algorithm, or remove `warm_start`"));
     }
     match warm_start::may_continue(&train.params, &before?.params) {
         Ok(()) => None,
@@ -87,7 +89,7 @@ fn of_training(train: &Train, record: &Record, artifact: &Artifact, reference: &
     }
 }
 
-/// Columns and features stay as they were.
+/// Returns an error for each column role or feature setting that differs from the earlier model.
 fn of_columns(job: &Job, record: &Record, artifact: &Artifact, reference: &str) -> Vec<JobError> {
     let (own, before) = (&job.columns, &record.job.columns);
     let target = artifact.pipeline.target.as_ref().map(|target| &target.column);
@@ -95,19 +97,19 @@ fn of_columns(job: &Job, record: &Record, artifact: &Artifact, reference: &str) 
     let mut refuse = |path: &str, message: String| errors.push(JobError::at(path, message));
     if own.target.is_some() && own.target.as_ref() != target {
         let (own, target) = (own.target.as_deref().unwrap_or_default(), target.map_or("nothing", String::as_str));
-        refuse("columns.target", format!("the target is `{own}`, that of {reference} is `{target}`: it must stay the same"));
+        refuse("columns.target", format!("the target is `{own}`, but that of {reference} is `{target}`; it must stay the same"));
     }
     if own.offset != artifact.pipeline.offset {
         let name = |offset: &Option<String>| offset.as_ref().map_or_else(|| "none".to_owned(), |name| format!("`{name}`"));
         let (own, offset) = (name(&own.offset), name(&artifact.pipeline.offset));
-        refuse("columns.offset", format!("the offset is {own}, that of {reference} is {offset}: it must stay the same"));
+        refuse("columns.offset", format!("the offset is {own}, but that of {reference} is {offset}; it must stay the same"));
     }
     if own.target_transform != artifact.model.target_transform() {
         let [own, earlier] = [own.target_transform, artifact.model.target_transform()].map(|t| t.map_or("none", |t| t.name()));
         let message = format!("the target transform is {own}, but that of {reference} is {earlier}; it must stay the same");
         refuse("columns.target_transform", message);
     }
-    // What is as it was may be said again, so that the model's own job file can be run with `warm_start`.
+    // Unchanged settings may be repeated, so that the model's original job file can be rerun with `warm_start`.
     let changed = [
         ("features", !job.features.is_empty() && job.features != record.job.features),
         ("columns.positive", own.positive.is_some() && own.positive != before.positive),
@@ -115,12 +117,12 @@ fn of_columns(job: &Job, record: &Record, artifact: &Artifact, reference: &str) 
         ("columns.ignore", !own.ignore.is_empty() && own.ignore != before.ignore),
     ];
     for (path, _) in changed.into_iter().filter(|(_, changed)| *changed) {
-        refuse(path, format!("`{path}` is not that of {reference}: training goes on with the model's own, leave it out"));
+        refuse(path, format!("`{path}` differs from that of {reference}; remove it, because a warm start uses the earlier model's setting"));
     }
     errors
 }
 
-/// Whether the prepared rows have what the model's features, the target and the weights are read from.
+/// Checks that the prepared rows have the source columns of the model's features, target and weights.
 fn fits(sources: &Sources<'_>, job: &Job, artifact: &Artifact, planned: &Planned, now_ns: i64) -> Result<(), JobError> {
     let session = create_session(sources.stores, now_ns);
     let compiled = View::features(job, &artifact.pipeline).compile(planned.schema.clone(), &session);

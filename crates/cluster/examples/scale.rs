@@ -1,8 +1,10 @@
-//! What a decision costs with 1,000 workers and 100,000 shards: steps, kills, joins. Prints, for each kind
-//! of event, how many there were and the nanoseconds of each, and the memory of the process.
+//! Scheduler benchmark with 1,000 workers and 100,000 shards, while workers are killed and new ones join.
+//!
+//! Prints the count, mean latency and worst latency of each kind of event, and the memory use of the process.
+//!
 //! `cargo run --release -p sheaf-cluster --features tools --example scale`
 
-#![expect(clippy::disallowed_methods, reason = "a measurement looks at the clock; the engine does not")]
+#![expect(clippy::disallowed_methods, reason = "the benchmark reads the clock; the scheduler does not")]
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,10 +15,10 @@ use sheaf_cluster::{Command, Engine, Event, Millis, Options, Stage, StagePlan, S
 
 const WORKERS: u64 = 1_000;
 const SHARDS: u32 = 100_000;
-/// Shards of a load unit.
+/// Number of shards per load unit.
 const UNIT: usize = 4;
 const STEPS: u64 = 10;
-/// Killed and joined in each step.
+/// Number of workers that are killed, and of workers that join, in each step.
 const CHANGES: u64 = 50;
 
 #[derive(Default)]
@@ -104,12 +106,12 @@ fn main() {
     println!("memory: {}", memory());
 }
 
-/// The process's resident memory, now and at most, where the system tells.
+/// Returns the current and peak resident memory of the process, if the operating system reports them.
 fn memory() -> String {
-    #[expect(clippy::disallowed_methods, reason = "a measurement; the engine knows no files")]
+    #[expect(clippy::disallowed_methods, reason = "the benchmark reads /proc; the scheduler reads no files")]
     let status = std::fs::read("/proc/self/status").unwrap_or_default();
     let text = String::from_utf8_lossy(&status);
     let line = |name: &str| text.lines().find(|line| line.starts_with(name)).map(|line| line[name.len()..].trim().to_owned());
     let (now, most) = (line("VmRSS:"), line("VmHWM:"));
-    format!("{} now, {} at most", now.unwrap_or_else(|| "unknown".to_owned()), most.unwrap_or_else(|| "unknown".to_owned()))
+    format!("{} now, {} peak", now.unwrap_or_else(|| "unknown".to_owned()), most.unwrap_or_else(|| "unknown".to_owned()))
 }

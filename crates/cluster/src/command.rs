@@ -1,4 +1,6 @@
-//! What the engine wants done. The leader executes commands in order; each is idempotent.
+//! Scheduler commands: the output of the scheduler state machine.
+//!
+//! The leader executes commands in order. Every command is idempotent.
 
 use std::ops::Range;
 
@@ -8,89 +10,96 @@ use crate::exchange::{ExchangeCommand, ExchangeMessage};
 use crate::id::{JobId, Stage, Step, Token, WorkerId};
 use crate::note::Note;
 
-/// One thing to do. No command is ever addressed to a worker that the engine holds to be gone, except
-/// the [`Disconnect`](Command::Disconnect) that says so.
+/// An action for the leader to execute.
+///
+/// No command is addressed to a worker that the scheduler considers lost, except the [`Disconnect`](Self::Disconnect)
+/// that removes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Start the job's driver (log `JobStarted` first).
+    /// Logs `JobStarted`, then starts the job's driver.
     StartJob {
-        /// Which.
+        /// The job to start.
         job: JobId,
     },
-    /// Stop the driver and log `JobEnded` with a failure; then report [`Event::JobEnded`](crate::Event::JobEnded).
+    /// Stops the driver, logs `JobEnded` with a failure, and then reports
+    /// [`JobEnded`](crate::SchedulerEvent::JobEnded).
     FailJob {
-        /// Which.
+        /// The job to fail.
         job: JobId,
-        /// What kind of failure.
+        /// The kind of failure.
         kind: FailKind,
-        /// What happened, for the user.
+        /// The error message for the user.
         message: String,
-        /// The shard that is to blame, if one is: whoever knows the data adds its file and rows.
+        /// The shard that caused the failure, if any. The coordinator adds its file and rows to the message.
         shard: Option<(Stage, u32)>,
     },
-    /// Stop the driver and log `JobEnded` as cancelled; then report [`Event::JobEnded`](crate::Event::JobEnded).
+    /// Stops the driver, logs `JobEnded` as canceled, and then reports [`JobEnded`](crate::SchedulerEvent::JobEnded).
     CancelJob {
-        /// Which.
+        /// The job to cancel.
         job: JobId,
     },
-    /// Send the worker what the stage is (program, view) and what it would take over if the stage is
-    /// under way; it reads that and answers `Prepared` with the same token. A stage that it has open stays
-    /// open: only the reading is new.
+    /// Sends the stage specification to a worker, with the shards that it will take over if the stage is already
+    /// running.
+    ///
+    /// The worker preloads those shards and responds with `Prepared` under the same token. If it already has the stage
+    /// open, it only preloads the shards.
     OpenStage {
-        /// To whom.
+        /// The recipient.
         worker: WorkerId,
-        /// Which stage.
+        /// The stage to open.
         stage: Stage,
         /// Fencing token.
         token: Token,
-        /// Shards to get ready, ascending, disjoint; empty if there is nothing to wait for.
+        /// The shards to preload, as ascending disjoint ranges. Empty if the worker has nothing to preload.
         prepare: Vec<Range<u32>>,
     },
-    /// Ask the worker for the partials of these shards for this step, as complete dyadic blocks (or one
-    /// integer sum per range) under this token. Each order stands by itself: a later one for the same step adds to the earlier ones.
-    /// When a shard fails the worker reports it and still sends the blocks of the others.
+    /// Assigns shards of a step to a worker, which returns their partials as complete blocks of the reduction tree, or
+    /// as one integer sum per range.
+    ///
+    /// Assignments are cumulative: a later one for the same step adds to the earlier ones. If a shard fails, the worker
+    /// reports the failure and still sends the blocks of the other shards.
     Compute {
-        /// To whom.
+        /// The recipient.
         worker: WorkerId,
-        /// Which stage.
+        /// The stage.
         stage: Stage,
-        /// Which step.
+        /// The step.
         step: Step,
-        /// Fencing token; blocks and failures of this order carry it back.
+        /// The fencing token. The worker returns it with every block and failure of this assignment.
         token: Token,
-        /// Shards, ascending, disjoint, adjacent ranges joined.
+        /// The shards to compute, as ascending disjoint ranges with adjacent ones merged.
         ranges: Vec<Range<u32>>,
     },
-    /// The worker may forget the stage (caches of its view may stay).
+    /// Tells a worker to drop the stage. It may keep the encoded shards in its cache.
     CloseStage {
-        /// To whom.
+        /// The recipient.
         worker: WorkerId,
-        /// Which stage.
+        /// The stage to close.
         stage: Stage,
     },
-    /// The bytes of the block just arrived go into the step's merger.
+    /// Passes the block that has just arrived to the step's merger.
     Accept {
-        /// Which stage.
+        /// The stage.
         stage: Stage,
-        /// Which step.
+        /// The step.
         step: Step,
         /// The block.
         block: Block,
     },
-    /// The bytes of the block just arrived are thrown away.
+    /// Discards the block that has just arrived.
     Refuse {
-        /// Who sent it.
+        /// The sender.
         worker: WorkerId,
-        /// Which stage.
+        /// The stage.
         stage: Stage,
-        /// Which step.
+        /// The step.
         step: Step,
         /// The block.
         block: Block,
-        /// Why.
+        /// The reason for the rejection.
         reason: String,
     },
-    /// [`Command::Accept`] for an integer sum.
+    /// Like [`Self::Accept`], for an integer sum.
     AcceptSum {
         /// The stage.
         stage: Stage,
@@ -99,7 +108,7 @@ pub enum Command {
         /// The shards that it covers.
         range: Range<u32>,
     },
-    /// [`Command::Refuse`] for an integer sum.
+    /// Like [`Self::Reject`], for an integer sum.
     RefuseSum {
         /// The sender.
         worker: WorkerId,
@@ -114,25 +123,26 @@ pub enum Command {
     },
     /// A command of a reduce-scatter step.
     Exchange(ExchangeMessage<ExchangeCommand>),
-    /// Every shard is in, exactly once: merge to the root and update.
+    /// Completes a step whose shards are all covered exactly once: the coordinator merges up to the root and updates
+    /// the algorithm's state.
     CompleteStep {
-        /// Which stage.
+        /// The stage.
         stage: Stage,
-        /// Which step.
+        /// The step.
         step: Step,
     },
-    /// Write this down for who looks at the job, now or later.
+    /// Records a scheduling note in the job's log.
     Note(Note),
-    /// Break the worker's streams: it is held to be lost.
+    /// Closes the streams of a worker that the scheduler considers lost.
     Disconnect {
-        /// Whom.
+        /// The worker to disconnect.
         worker: WorkerId,
-        /// Why.
+        /// The reason, for the log.
         reason: String,
     },
-    /// The worker owes nothing any more and may leave; the engine has forgotten it.
+    /// Tells a draining worker that it has no outstanding shards and may exit. The scheduler has already removed it.
     DrainDone {
-        /// Whom.
+        /// The drained worker.
         worker: WorkerId,
     },
 }

@@ -1,13 +1,16 @@
-//! Which shards a step has got: dyadic blocks of the fixed reduction tree and the exact coverage set.
-//! A shard is covered once or not at all; what comes again is compared and dropped.
+//! Shard coverage: tracks the shards of a step whose partials have been accepted.
+//!
+//! Partials arrive as aligned power-of-two blocks of the fixed reduction tree. Each shard is covered at most once. A
+//! duplicate block is compared with the accepted one by digest, and then dropped.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-/// A complete, aligned sub-tree: shards `[index << level, (index + 1) << level)`, cut at the number of
-/// shards. The same tree as the one partials merge along.
+/// A complete, aligned subtree of the reduction tree along which partials are merged.
+///
+/// It covers shards `[index << level, (index + 1) << level)`, truncated to the number of shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Block {
     /// Height; 0 is a single shard.
@@ -17,8 +20,9 @@ pub struct Block {
 }
 
 impl Block {
-    /// First shard and the shard after the last, for a dataset of `shards`. Empty if the block lies
-    /// outside. Any level is legal here: it may come from a wire.
+    /// Returns the shards that the block covers in a dataset of `shards` shards, or an empty range if it lies outside.
+    ///
+    /// Any `level` is handled without overflow, because blocks are received over the network.
     pub fn range(self, shards: u32) -> Range<u32> {
         let edge = |index: u64| {
             let edge = u128::from(index) << self.level.min(64);
@@ -28,25 +32,25 @@ impl Block {
         edge(u64::from(self.index))..edge(u64::from(self.index) + 1)
     }
 
-    /// Whether the block is a node of the tree over `shards`, with at least one shard below it.
+    /// Returns whether the block is a node of the tree over `shards` shards and covers at least one of them.
     pub fn fits(self, shards: u32) -> bool {
         self.level <= height(shards) && !self.range(shards).is_empty()
     }
 }
 
-/// Level of the root of a tree over `shards` leaves.
+/// Returns the level of the root of a tree with `shards` leaves.
 fn height(shards: u32) -> u32 {
     u64::from(shards.max(1)).next_power_of_two().trailing_zeros()
 }
 
-/// The fewest blocks that cover `range` exactly, left to right, in the tree over `shards` leaves.
+/// Returns the fewest blocks that exactly cover `range`, in ascending order, in the tree with `shards` leaves.
 pub fn cover(range: Range<u32>, shards: u32) -> Vec<Block> {
     let mut blocks = Vec::new();
     let mut at = range.start;
     let end = range.end.min(shards);
     while at < end {
         let mut level = if at == 0 { height(shards) } else { at.trailing_zeros().min(height(shards)) };
-        // A level-0 block is one shard, so this ends.
+        // Shrink the largest aligned block until it fits. The loop terminates because a level-0 block is one shard.
         while (Block { level, index: shifted(at, level) }).range(shards).end > end {
             level -= 1;
         }
@@ -57,54 +61,58 @@ pub fn cover(range: Range<u32>, shards: u32) -> Vec<Block> {
     blocks
 }
 
+/// Returns the index of the block at `level` that contains shard `at`.
 fn shifted(at: u32, level: u32) -> u32 {
     (u64::from(at) >> level) as u32
 }
 
-/// What became of a block.
+/// The result of inserting a block into a [`ShardCoverage`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Insert {
-    /// It covers shards that nothing covered: taken.
+    /// None of its shards were covered yet, so the block is accepted.
     Fresh,
-    /// The very same block, with the same bytes, was taken before.
+    /// The same block was already accepted with the same digest.
     Repeated,
-    /// The very same block was taken before with other bytes: somebody computes differently.
+    /// The same block was already accepted with a different digest, so the computation is nondeterministic.
     Differs,
-    /// It covers shards that other blocks cover, wholly or in part.
+    /// Other blocks already cover some or all of its shards.
     Overlaps,
 }
 
-/// The shards of one step that are in: disjoint ranges, each with the digest of its bytes.
+/// The accepted shards of one step, as disjoint ranges with the digest of each partial.
 #[derive(Debug, Clone, Default)]
 pub struct Coverage {
     shards: u32,
     covered: u32,
+    /// The end and the digest of each accepted range, keyed by its first shard.
     taken: BTreeMap<u32, (u32, u64)>,
 }
 
 impl Coverage {
-    /// Nothing of `shards` is in.
+    /// Creates an empty coverage set for a step with `shards` shards.
     pub fn new(shards: u32) -> Self {
         Self { shards, covered: 0, taken: BTreeMap::new() }
     }
 
-    /// Number of shards that are in.
+    /// Returns the number of covered shards.
     pub fn covered(&self) -> u32 {
         self.covered
     }
 
-    /// Whether every shard is in.
+    /// Returns whether every shard is covered.
     pub fn is_complete(&self) -> bool {
         self.covered == self.shards
     }
 
-    /// Whether this shard is in.
+    /// Returns whether `shard` is covered.
     pub fn contains(&self, shard: u32) -> bool {
         self.taken.range(..=shard).next_back().is_some_and(|(_, (end, _))| shard < *end)
     }
 
-    /// What [`insert`](Self::insert) would say, changing nothing. Blocks of different levels over the
-    /// same shards are the same block: the missing leaves of a tree are `None`.
+    /// Returns the result that [`insert`](Self::insert) would give, without changing the set.
+    ///
+    /// Blocks are compared by their range. Blocks of different levels that cover the same shards are equal, because the
+    /// leaves beyond the end of the dataset are empty.
     pub fn check(&self, range: Range<u32>, digest: u64) -> Insert {
         match self.taken.range(..range.end).next_back() {
             Some((start, (end, known))) if *start == range.start && *end == range.end => {
@@ -119,7 +127,7 @@ impl Coverage {
         }
     }
 
-    /// Takes a block's range in if nothing of it is covered. `range` is not empty and inside the dataset.
+    /// Adds `range` if none of its shards are covered yet. `range` must be non-empty and within the dataset.
     pub fn insert(&mut self, range: Range<u32>, digest: u64) -> Insert {
         let verdict = self.check(range.clone(), digest);
         if verdict == Insert::Fresh {
@@ -129,7 +137,7 @@ impl Coverage {
         verdict
     }
 
-    /// The parts of `range` that are not in, ascending.
+    /// Returns the uncovered parts of `range` in ascending order.
     pub fn missing(&self, range: Range<u32>) -> Vec<Range<u32>> {
         let mut gaps = Vec::new();
         let first = self.taken.range(..=range.start).next_back().map_or(range.start, |(_, (end, _))| *end);

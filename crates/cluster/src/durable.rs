@@ -1,13 +1,15 @@
-//! The replicated half: what was promised to clients. It changes only when a log entry is applied, every
-//! replica applies the same entries, and applying has no effect outside this value.
+//! Replicated state machine: the job records and other state that the coordinator has acknowledged to clients.
+//!
+//! The state changes only when a Raft log entry is applied. Every replica applies the same entries, and applying an
+//! entry has no side effects.
 //!
 //! ```text
 //! (JobSubmitted) ─▶ Queued ─ JobStarted ─▶ Running ─ JobEnded ─▶ Ended(outcome)
 //!                     └────────────────── JobEnded ───────────────▶
 //! ```
 //!
-//! Entries carry the leader's time; the clock here never goes back. [`Durable::apply`] is total: an entry
-//! that does not fit is answered with [`Reply::Rejected`] and changes nothing but the clock.
+//! Each entry carries the leader's time, and the state's clock is monotonic. [`ReplicatedState::apply`] never fails: an
+//! invalid entry returns [`LogEntryReply::Rejected`] and changes only the clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,74 +17,74 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{JobId, Millis, Term};
 
-/// Largest checkpoint that stands in the log itself, in bytes; wider states are objects in the store.
+/// Maximum size in bytes of a checkpoint that is stored inline in the log. Larger ones go to the object store.
 pub const INLINE_LIMIT: usize = 64 * 1024;
 
-/// Ended jobs that are remembered, with their idempotency keys; beyond it those that ended first are forgotten.
+/// Maximum number of ended jobs that are retained with their idempotency keys. The earliest to end are evicted first.
 pub const ENDED_LIMIT: usize = 10_000;
 
-/// For how long an ended job is remembered at most: 30 days.
+/// Maximum time for which an ended job is retained: 30 days.
 pub const ENDED_FOR: Millis = Millis(30 * 24 * 3_600 * 1_000);
 
-/// One line of the log.
+/// An entry of the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
-    /// A leader took over: the term rises.
+    /// A new leader took over, which increments the term.
     LeaderStarted {
         /// Leader's time.
         now: Millis,
     },
-    /// A client's job, validated.
+    /// A client submitted a job, and it passed validation.
     JobSubmitted {
-        /// Id given to it; not used if the key is known.
+        /// The ID assigned to the job. Ignored if the idempotency key is already registered.
         job: JobId,
-        /// Idempotency key: a second submit with it gives the first job.
+        /// Idempotency key. Submitting the same key again returns the first job.
         key: Option<String>,
-        /// Pointer to the job message: its content hash.
+        /// Content hash of the stored job request.
         spec: String,
         /// Higher runs first.
         priority: i32,
-        /// Whose share it counts against.
+        /// The namespace that the job counts against for fair sharing.
         namespace: String,
-        /// When it fails at the latest.
+        /// The time at which the job fails if it has not finished.
         deadline: Option<Millis>,
         /// Leader's time.
         now: Millis,
     },
-    /// Its driver starts; again after a change of leaders.
+    /// A job's driver starts. This is logged again after a leader change.
     JobStarted {
-        /// Which.
+        /// The job.
         job: JobId,
         /// Leader's time.
         now: Millis,
     },
     /// A phase begins.
     PhaseEntered {
-        /// Which job.
+        /// The job.
         job: JobId,
         /// Name of the phase.
         phase: String,
-        /// Its number; rises in a job.
+        /// Sequence number of the phase within the job.
         number: u32,
         /// Leader's time.
         now: Millis,
     },
-    /// A phase's result is fixed.
+    /// A phase finished, and its result is final.
     PhaseFinished {
-        /// Which job.
+        /// The job.
         job: JobId,
-        /// Which phase.
+        /// Sequence number of the phase.
         number: u32,
-        /// Pointer to the result or a small inline JSON text.
+        /// A reference to the stored result, or a small inline JSON document.
         document: String,
         /// Leader's time.
         now: Millis,
     },
     /// State to resume training from.
     Checkpoint {
-        /// Which job.
+        /// The job.
         job: JobId,
-        /// Which stage.
+        /// The stage number.
         stage: u32,
         /// The step that comes next.
         step: u64,
@@ -91,130 +93,130 @@ pub enum Entry {
         /// Leader's time.
         now: Millis,
     },
-    /// Someone wants the job stopped.
+    /// A client requested that the job be canceled.
     CancelRequested {
-        /// Which.
+        /// The job.
         job: JobId,
         /// Leader's time.
         now: Millis,
     },
-    /// A job is over, once and for all.
+    /// A job reached its final state.
     JobEnded {
-        /// Which.
+        /// The job.
         job: JobId,
-        /// How.
+        /// The job's outcome.
         outcome: Outcome,
         /// Leader's time.
         now: Millis,
     },
-    /// A node joins with a one-time token. The text of the token is nowhere in the log.
+    /// A node joined with a one-time token. The log contains only the token's digest.
     TokenUsed {
-        /// Digest that names the token.
+        /// Digest of the token.
         token: String,
         /// Digest of the node's public key.
         key: String,
-        /// When the token ends: it is remembered until then.
+        /// Expiry time of the token. The record of its use is retained until then.
         expires: Millis,
         /// Leader's time.
         now: Millis,
     },
-    /// What outlives jobs changes, all of it or none: triggers with how far they have come, alerts that are still to be sent.
+    /// An atomic update of the key-value state that outlives jobs: triggers with their progress, and unsent alerts.
     Kept {
-        /// Small JSON texts by name; `None` removes one.
+        /// Small JSON documents by key. `None` removes the key.
         changes: Vec<(String, Option<String>)>,
         /// Leader's time.
         now: Millis,
     },
 }
 
-/// Where bytes are.
+/// The location of a checkpoint's bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Pointer {
-    /// Here; at most [`INLINE_LIMIT`].
+    /// In the log entry itself, up to [`MAX_INLINE_CHECKPOINT_BYTES`].
     Inline(Vec<u8>),
     /// In the object store.
     Object {
-        /// Content hash, which is also the name.
+        /// Content hash, which is also the object's name.
         hash: String,
         /// Size in bytes.
         bytes: u64,
     },
 }
 
-/// How a job ended.
+/// The final outcome of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Everything was done.
+    /// All phases completed.
     Succeeded {
-        /// Pointer to the result or a small inline JSON text.
+        /// A reference to the stored result, or a small inline JSON document.
         result: String,
     },
-    /// It was given up.
+    /// The job failed.
     Failed {
-        /// Why, for programs.
+        /// The machine-readable category of the failure.
         kind: FailKind,
-        /// Why, for people.
+        /// The error message for the user.
         message: String,
-        /// What there is to read all the same: metrics of a model that broke a limit.
+        /// A result that is available despite the failure, such as the metrics of a model that violated a threshold.
         result: Option<String>,
     },
-    /// It was stopped on demand.
+    /// The job was canceled on request.
     Cancelled,
 }
 
-/// Why a job failed; the client maps it to an exit code.
+/// The category of a job failure. The client maps it to an exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FailKind {
-    /// The job itself is at fault: it asks for what cannot be.
+    /// The job specification is invalid or cannot be satisfied.
     Job,
-    /// Its input is missing, unreadable or changed.
+    /// An input is missing, unreadable or has changed.
     Input,
-    /// Its data do not fit: a failed check, a poison shard.
+    /// The data is invalid, as with a failed check or a poison shard.
     Data,
-    /// A declared limit was broken.
+    /// A declared metric threshold was violated.
     Limit,
-    /// It was not done in time.
+    /// The job exceeded its deadline.
     Deadline,
-    /// The cluster is at fault.
+    /// An internal error occurred in the cluster.
     Internal,
 }
 
-/// Where a job is in its life.
+/// The lifecycle state of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobState {
     /// Accepted, not started.
     Queued,
     /// Started.
     Running,
-    /// Over.
+    /// Finished, with the given outcome.
     Ended(Outcome),
 }
 
 /// A phase of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PhaseRecord {
-    /// Its name.
+    /// The name of the phase.
     pub name: String,
-    /// When it began.
+    /// The start time.
     pub entered: Millis,
-    /// When it ended, and with what.
+    /// The end time and result, once the phase has finished.
     pub finished: Option<Finished>,
 }
 
-/// The end of a phase.
+/// The end time and result of a phase.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finished {
-    /// When.
+    /// The end time.
     pub at: Millis,
-    /// Pointer to the result or a small inline JSON text.
+    /// A reference to the stored result, or a small inline JSON document.
     pub document: String,
 }
 
 /// The newest checkpoint of a stage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointRecord {
-    /// Which stage.
+    /// The stage number.
     pub stage: u32,
     /// The step that comes next.
     pub step: u64,
@@ -224,36 +226,36 @@ pub struct CheckpointRecord {
     pub at: Millis,
 }
 
-/// All that is remembered of a job.
+/// The replicated record of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRecord {
-    /// Where it is in its life.
+    /// The lifecycle state.
     pub state: JobState,
-    /// Pointer to the job message: its content hash.
+    /// Content hash of the stored job request.
     pub spec: String,
-    /// Idempotency key it came with.
+    /// The idempotency key that the job was submitted with.
     pub key: Option<String>,
     /// Higher runs first.
     pub priority: i32,
-    /// Whose share it counts against.
+    /// The namespace that the job counts against for fair sharing.
     pub namespace: String,
-    /// When it fails at the latest.
+    /// The time at which the job fails if it has not finished.
     pub deadline: Option<Millis>,
     /// When it was submitted.
     pub submitted: Millis,
     /// When its driver first started.
     pub started: Option<Millis>,
-    /// How often it was taken up again by a new leader.
+    /// Number of times that a new leader resumed the job.
     pub restarts: u32,
     /// When it ended.
     pub ended: Option<Millis>,
     /// Term of the leader that last started it.
     pub term: Term,
-    /// Whether someone wants it stopped.
+    /// Whether a client has requested cancellation.
     pub cancel_requested: bool,
     /// Phases by number.
     pub phases: BTreeMap<u32, PhaseRecord>,
-    /// Newest checkpoint of each stage of the phase under way; dropped when that ends.
+    /// The latest checkpoint of each stage in the current phase. Cleared when the phase ends.
     #[serde(default)]
     pub checkpoints: BTreeMap<u32, CheckpointRecord>,
 }
@@ -267,13 +269,13 @@ pub struct Durable {
     pub jobs: BTreeMap<JobId, JobRecord>,
     /// Jobs by idempotency key.
     pub keys: BTreeMap<String, JobId>,
-    /// Ended jobs by the time of their end, so that the oldest can be forgotten.
+    /// Ended jobs ordered by end time, so that the oldest can be evicted.
     pub ended: BTreeSet<(Millis, JobId)>,
     /// Largest time seen in an entry.
     pub clock: Millis,
-    /// Join tokens that were used, by their digests, until they end.
+    /// Used join tokens by digest, retained until they expire.
     pub tokens: BTreeMap<String, UsedToken>,
-    /// What [`Entry::Kept`] has left.
+    /// The key-value state written by [`ClusterLogEntry::Kept`].
     #[serde(default)]
     pub kept: BTreeMap<String, String>,
 }
@@ -283,23 +285,23 @@ pub struct Durable {
 pub struct UsedToken {
     /// Digest of the public key of the node that used it.
     pub key: String,
-    /// When it ends.
+    /// The expiry time of the token.
     pub expires: Millis,
 }
 
-/// Answer to whoever proposed an entry.
+/// The result of applying a log entry, returned to its proposer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// The job stands in the log.
+    /// The job is recorded in the log.
     Submitted {
-        /// Its id: the earlier one if the key was known.
+        /// The job's ID. If the idempotency key was already registered, this is the ID of the earlier job.
         job: JobId,
-        /// Whether this entry made it.
+        /// Whether this entry created the job.
         fresh: bool,
     },
-    /// Done, or done before.
+    /// The entry was applied, or an identical one had been applied before.
     Ok,
-    /// The entry did not fit; nothing changed. The text says why.
+    /// The entry was invalid for the given reason, and changed nothing but the clock.
     Rejected(String),
 }
 
@@ -357,6 +359,7 @@ impl Durable {
         }
     }
 
+    /// Advances the monotonic clock to `now`, unless it is already later, and returns its value.
     fn tick(&mut self, now: Millis) -> Millis {
         self.clock = self.clock.max(now);
         self.clock
@@ -369,7 +372,7 @@ impl Durable {
         self.forget();
     }
 
-    /// Forgets ended jobs beyond the limits, the earliest first. Every replica does so at the same entry.
+    /// Evicts ended jobs that exceed the count or age limit, oldest first. Every replica evicts them at the same entry.
     fn forget(&mut self) {
         while let Some((at, _)) = self.ended.first()
             && (self.ended.len() > ENDED_LIMIT || self.clock.since(*at) > ENDED_FOR)
@@ -394,18 +397,20 @@ impl Durable {
         Ok(Reply::Ok)
     }
 
-    /// A token works once: for one key, so that a node that got no answer may ask again. By this clock,
-    /// which never goes back, a token that is forgotten has ended.
+    /// Records the use of a one-time join token.
+    ///
+    /// The same public key may present the token again, so that a node can retry after a lost response. Only expired
+    /// tokens are evicted, and the clock is monotonic, so an evicted token cannot be reused.
     fn use_token(&mut self, token: String, used: UsedToken, now: Millis) -> Result<Reply, String> {
         let now = self.tick(now);
         if used.expires <= now {
-            return Err("the join token has expired by the cluster's clock; make a new one".to_owned());
+            return Err("the join token has expired according to the cluster's clock; create a new one".to_owned());
         }
         if let Some(known) = self.tokens.get(&token) {
             let same = known.key == used.key;
             return same
                 .then_some(Reply::Ok)
-                .ok_or("the join token has been used already: each works once; make a new one".to_owned());
+                .ok_or("the join token has been used already and is valid only once; create a new one".to_owned());
         }
         self.tokens.retain(|_, known| known.expires > now);
         self.tokens.insert(token, used);
@@ -417,12 +422,12 @@ impl Durable {
             return Ok(Reply::Submitted { job: earlier.clone(), fresh: false });
         }
         if let Some(known) = self.jobs.get(&job) {
-            // The same proposal applied twice (a client that got no answer) is the same job.
+            // A client that received no response may retry, so an identical proposal refers to the same job.
             let same = known.spec == record.spec && known.key == record.key;
             return if same {
                 Ok(Reply::Submitted { job, fresh: false })
             } else {
-                Err(format!("job {job} exists already with another specification: submit under a new id"))
+                Err(format!("job {job} already exists with a different specification; submit it under a new ID"))
             };
         }
         if let Some(key) = &record.key {
@@ -460,7 +465,7 @@ impl JobRecord {
         }
     }
 
-    /// Whether the job is over.
+    /// Returns whether the job has reached its final state.
     pub fn has_ended(&self) -> bool {
         matches!(self.state, JobState::Ended(_))
     }
@@ -480,7 +485,7 @@ impl JobRecord {
         self.state = JobState::Running;
         match self.started {
             None => self.started = Some(now),
-            // The same entry twice is one start.
+            // A repeated entry within the same term does not count as a restart.
             Some(_) if self.term < term => self.restarts = self.restarts.saturating_add(1),
             Some(_) => {}
         }
@@ -491,7 +496,7 @@ impl JobRecord {
     fn enter(&mut self, name: String, number: u32, now: Millis) -> Result<(), String> {
         self.running()?;
         if let Some(known) = self.phases.get(&number) {
-            // A new leader enters the phase that it found open once more.
+            // A new leader re-enters the phase that was in progress.
             return match (known.name == name, &known.finished) {
                 (true, None) => Ok(()),
                 (true, Some(_)) => Err(format!("phase {number} ({name}) has already finished")),
@@ -501,7 +506,7 @@ impl JobRecord {
         if let Some((last, _)) = self.phases.last_key_value()
             && *last > number
         {
-            return Err(format!("phase {number} ({name}) comes after phase {last}: phases only go forward"));
+            return Err(format!("cannot enter phase {number} ({name}) after phase {last}; phase numbers must increase"));
         }
         self.phases.insert(number, PhaseRecord { name, entered: now, finished: None });
         Ok(())
@@ -517,7 +522,7 @@ impl JobRecord {
                 Ok(())
             }
             Some(known) if known.document == document => Ok(()),
-            Some(_) => Err(format!("phase {number} has already finished with another result")),
+            Some(_) => Err(format!("phase {number} has already finished with a different result")),
         }
     }
 
@@ -526,9 +531,9 @@ impl JobRecord {
         if let Pointer::Inline(bytes) = &new.state
             && bytes.len() > INLINE_LIMIT
         {
-            return Err(format!("checkpoint of {} bytes is too wide for the log: store it as an object", bytes.len()));
+            return Err(format!("checkpoint of {} bytes is too large for the log; write it to the object store instead", bytes.len()));
         }
-        // An earlier step of the same stage comes from a leader that found the newest checkpoint damaged.
+        // An earlier step may replace a later one: that happens when a leader finds the latest checkpoint corrupt.
         self.checkpoints.insert(new.stage, new);
         Ok(())
     }
@@ -544,7 +549,7 @@ impl JobRecord {
     fn end(&mut self, outcome: Outcome, now: Millis) -> Result<(), String> {
         match &self.state {
             JobState::Ended(known) if *known == outcome => Ok(()),
-            JobState::Ended(_) => Err("already ended with another outcome".to_owned()),
+            JobState::Ended(_) => Err("already ended with a different outcome".to_owned()),
             JobState::Queued | JobState::Running => {
                 self.state = JobState::Ended(outcome);
                 self.ended = Some(now);

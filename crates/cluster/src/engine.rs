@@ -1,8 +1,10 @@
-//! The leader's mind: one door, [`Engine::handle`], events in and commands out. It is volatile: a new
-//! leader starts an empty one under a higher term and tells it of jobs and workers as they come.
+//! Scheduler state machine: the leader's in-memory scheduling state.
 //!
-//! Same events, same times: same commands, whatever the machine. Nothing here fails; what does not fit
-//! (late, repeated, unknown) changes nothing, and what cannot go on ends the job with a reason.
+//! [`SchedulerStateMachine::handle`] is the only way to change it: it takes an event and returns commands. The state is
+//! not persisted. A new leader starts an empty one under a higher term and feeds it jobs and workers as events.
+//!
+//! The same events at the same times produce the same commands on any machine. Handling an event never fails. Late,
+//! duplicate and unknown events are ignored, and an unrecoverable problem fails the affected job with a message.
 
 mod aside;
 mod losing;
@@ -29,7 +31,7 @@ use crate::run::{Context, StageRun};
 use crate::stage::StagePlan;
 use crate::suspect::Losses;
 
-/// The control engine of one leader.
+/// The scheduler state machine of one leader.
 #[derive(Debug, Clone)]
 pub struct Engine {
     options: Options,
@@ -41,11 +43,11 @@ pub struct Engine {
     memory: Memory,
     losses: Losses,
     aside: Aside,
-    /// Stages with a step under way, as of the last event that may have changed it.
+    /// Number of stages with a step in progress, updated at the start of each event.
     under_way: u32,
 }
 
-/// What a stage needs to act, from an engine whose stages are borrowed apart.
+/// Builds the context that a stage needs. This is a macro so that the `stages` field can be borrowed separately.
 macro_rules! context {
     ($engine:expr, $out:expr) => {
         &mut Context {
@@ -61,7 +63,7 @@ macro_rules! context {
 use context;
 
 impl Engine {
-    /// An engine that knows nobody and nothing, for the leader of `term`.
+    /// Creates a scheduler without workers or jobs for the leader of `term`.
     pub fn new(options: Options, term: Term) -> Engine {
         let memory = Memory::new(options.remembered_views);
         let jobs = Jobs::new(Shares { weights: options.weights.clone(), limits: options.namespace_limits.clone() });
@@ -79,11 +81,12 @@ impl Engine {
         }
     }
 
-    /// Takes in what happened, at `now` on the leader's clock (an earlier time than before counts as
-    /// that one), and says what is to be done, in order.
+    /// Handles an event and returns the commands to execute, in order.
+    ///
+    /// `now` is the time on the leader's clock. If it is earlier than in a previous call, the previous time is used.
     pub fn handle(&mut self, event: Event, now: Millis) -> Vec<Command> {
         self.now = self.now.max(now);
-        // Never many: as many as jobs run at the same time.
+        // Counting is cheap, because the number of open stages is on the order of the number of running jobs.
         self.under_way = self.stages.values().filter(|run| run.is_under_way()).count() as u32;
         let mut out = Vec::new();
         self.take(event, &mut out);
@@ -128,6 +131,8 @@ impl Engine {
             Event::Exchange(message) => self.handle_exchange(message, out),
             Event::ShardFailed { worker, stage, token, shard, retry, own, message } => {
                 let from = Sender { worker, stage, token };
+                // A worker-local failure excludes the worker from the job if possible. Otherwise it counts as a shard
+                // failure.
                 if !(own && self.workers.touch(worker, self.now) && self.set_aside(&from, shard, &message, out)) {
                     self.shard_failed(from, shard, retry, &message, out);
                 }
@@ -144,7 +149,8 @@ impl Engine {
     }
 
     fn join(&mut self, worker: WorkerId, threads: u32, out: &mut Vec<Command>) {
-        self.lose(worker, "it joined anew", out);
+        // A worker that reconnects under a known ID has lost its assignments.
+        self.lose(worker, "it reconnected", out);
         self.workers.join(worker, threads, self.now);
         let stages: Vec<Stage> = self.stages.keys().cloned().collect();
         for stage in stages {
@@ -152,7 +158,7 @@ impl Engine {
         }
     }
 
-    /// Stages for few workers get another one for each that left or leaves.
+    /// Replaces lost or draining workers in stages that limit their number of workers.
     fn refill(&mut self, out: &mut Vec<Command>) {
         let limited = |(stage, run): (&Stage, &StageRun)| run.is_limited().then(|| stage.clone());
         let stages: Vec<Stage> = self.stages.iter().filter_map(limited).collect();
@@ -165,9 +171,11 @@ impl Engine {
         self.workers.iter().map(|(worker, _)| worker).collect()
     }
 
+    /// Adds candidate workers to a stage, except those that are excluded from its job.
     fn recruit(&mut self, stage: &Stage, from: &[WorkerId], out: &mut Vec<Command>) {
         let from: Vec<WorkerId> = from.iter().copied().filter(|worker| self.aside.admits(&stage.job, *worker)).collect();
-        // Out of the map, so that what a worker owes elsewhere can be asked for.
+        // Remove the stage temporarily, so that the other stages can be borrowed to count each worker's outstanding
+        // shards.
         let Some(mut run) = self.stages.remove(stage) else { return };
         let owed = |worker| self.stages.values().map(|other| other.owed(worker)).sum();
         run.recruit(&from, owed, context!(self, out));
@@ -185,7 +193,7 @@ impl Engine {
         self.finish_drains(out);
     }
 
-    /// Releases the draining workers that owe no shards and hold no partials.
+    /// Releases the draining workers that have no outstanding shards and hold no partials.
     fn finish_drains(&mut self, out: &mut Vec<Command>) {
         let leaving: Vec<WorkerId> = self.workers.draining().iter().copied().collect();
         for worker in leaving {
@@ -196,6 +204,7 @@ impl Engine {
         }
     }
 
+    /// Returns the number of shards that the worker has yet to deliver, over all stages.
     fn owed(&self, worker: WorkerId) -> u32 {
         self.stages.values().map(|run| run.owed(worker)).sum()
     }
@@ -206,7 +215,7 @@ impl Engine {
         }
     }
 
-    /// Ends what the job does in the cluster. False if the job is unknown or ends already.
+    /// Marks the job as ending and closes its stages. Returns false if the job is unknown or already ending.
     fn stop(&mut self, job: &JobId, out: &mut Vec<Command>) -> bool {
         let stops = self.jobs.stop(job);
         if stops {
@@ -258,7 +267,7 @@ impl Engine {
         }
     }
 
-    /// Takes in what a step said of its workers.
+    /// Updates the workers' measured throughput with the verdicts from a completed step.
     fn judge(&mut self, stage: &Stage, judged: Vec<(WorkerId, Judgement)>, out: &mut Vec<Command>) {
         for (worker, judgement) in judged {
             if self.workers.judge(worker, judgement, self.now) {
@@ -272,6 +281,7 @@ impl Engine {
         }
     }
 
+    /// Schedules a rebalance of the worker's stages after its measured throughput has changed.
     fn reweigh(&mut self, worker: WorkerId, out: &mut Vec<Command>) {
         let pace = self.workers.pace(worker).map_or(0, |(_, pace)| pace);
         for run in self.stages.values_mut() {
@@ -280,6 +290,7 @@ impl Engine {
         }
     }
 
+    /// Retries a failed shard, or fails the job if the error is permanent or the attempts are used up.
     fn shard_failed(&mut self, from: Sender, shard: u32, retry: bool, message: &str, out: &mut Vec<Command>) {
         let Sender { worker, stage, token } = from;
         if !self.workers.touch(worker, self.now) {
@@ -299,7 +310,7 @@ impl Engine {
         }
         let times = match failed.times {
             1 => format!("on worker {worker}"),
-            times => format!("{times} times, the last on worker {worker}"),
+            times => format!("{times} times, most recently on worker {worker}"),
         };
         let message = format!("shard {shard} of {} failed {times}: {message}", run.name());
         self.give_up(&stage.job.clone(), FailKind::Data, message, Some((stage, shard)), out);
@@ -333,10 +344,11 @@ impl Engine {
         }
     }
 
+    /// Handles timers: heartbeat timeouts, recovery of slow workers, retries, speculative execution and job deadlines.
     fn tick(&mut self, out: &mut Vec<Command>) {
         let timeout = self.options.heartbeat_timeout;
         let silent = self.workers.silent(self.now, timeout);
-        // All of them first: a stage for few workers gets another one for each that is gone.
+        // Disconnect all timed-out workers first, because removing one can make a stage recruit a replacement.
         out.extend(silent.iter().map(|&worker| {
             let reason = format!("worker {worker} was silent for {timeout} ms");
             Command::Disconnect { worker, reason }
@@ -361,7 +373,7 @@ impl Engine {
     }
 }
 
-/// Whom a report comes from, and what it answers.
+/// The worker, stage and fencing token of a report.
 struct Sender {
     worker: WorkerId,
     stage: Stage,

@@ -1,4 +1,6 @@
-//! What the engine is told. Events may come late, twice or for things that are over: those change nothing.
+//! Scheduler events: the input of the scheduler state machine.
+//!
+//! Events may arrive late, twice, or after their job or stage has ended. The scheduler ignores such events.
 
 use std::ops::Range;
 
@@ -7,96 +9,98 @@ use crate::exchange::{ExchangeEvent, ExchangeMessage};
 use crate::id::{JobId, Millis, Stage, Step, Token, WorkerId};
 use crate::stage::StagePlan;
 
-/// One thing that happened.
+/// An input to the scheduler state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A worker opened its control stream. A known id counts as lost first: its process forgot everything.
+    /// A worker opened its control stream. If the ID is already known, the old session is first treated as lost.
     WorkerJoined {
-        /// Who.
+        /// The worker.
         worker: WorkerId,
-        /// Compute threads: its weight when shards are spread (0 counts as 1).
+        /// Number of compute threads, which is the worker's weight in shard placement. 0 is treated as 1.
         threads: u32,
     },
     /// A worker's control stream broke.
     WorkerLost {
-        /// Who.
+        /// The worker.
         worker: WorkerId,
-        /// What was seen, for the log.
+        /// The observed cause, for the log.
         reason: String,
     },
     /// A worker is alive.
     Heartbeat {
-        /// Who.
+        /// The worker.
         worker: WorkerId,
     },
-    /// A worker wants to leave: no new leases, finish the current steps.
+    /// A worker asked to drain: it finishes its current shards and gets no new leases.
     DrainRequested {
-        /// Who.
+        /// The worker.
         worker: WorkerId,
     },
-    /// A job wants to run: once per job and term. A new leader sends the jobs that already ran first.
+    /// A job is queued, once per job and term. A new leader first queues the jobs that were already running.
     JobQueued {
-        /// Which.
+        /// The job.
         job: JobId,
-        /// Whose share it counts against.
+        /// The namespace that the job counts against for fair sharing.
         namespace: String,
         /// Higher runs first.
         priority: i32,
-        /// When it fails at the latest, on the clock of the log.
+        /// The time on the log's clock at which the job fails if it has not finished.
         deadline: Option<Millis>,
-        /// When it was submitted, on the clock of the log.
+        /// The submission time on the log's clock.
         submitted: Millis,
     },
-    /// Someone wants the job stopped.
+    /// A client requested that the job be canceled.
     CancelRequested {
-        /// Which.
+        /// The job.
         job: JobId,
     },
-    /// The job's end is in the log: its driver finished, failed it, or carried out `FailJob` or `CancelJob`.
+    /// The job's end was committed to the log: its driver finished or failed, or a `FailJob` or `CancelJob` was
+    /// executed.
     JobEnded {
-        /// Which.
+        /// The job.
         job: JobId,
     },
     /// The driver of a running job starts a stage.
     StageOpened {
-        /// Which.
+        /// The stage.
         stage: Stage,
-        /// What there is to spread.
+        /// The shards to distribute, and the constraints on their placement.
         plan: StagePlan,
     },
-    /// The driver has the state of this step ready to broadcast. Steps rise; the first may be any.
+    /// The driver is ready to broadcast the input of a step. Step numbers must increase, but may start at any value.
     StepReady {
-        /// Which stage.
+        /// The stage.
         stage: Stage,
-        /// Which step.
+        /// The step.
         step: Step,
     },
-    /// A worker has got ready for a stage.
+    /// A worker has opened a stage and preloaded the requested shards.
     Prepared {
-        /// Who.
+        /// The worker.
         worker: WorkerId,
-        /// Which stage.
+        /// The stage.
         stage: Stage,
-        /// Token of the `OpenStage` that it answers.
+        /// The token of the `OpenStage` command that this responds to.
         token: Token,
     },
-    /// The payload of a block is here, complete and checked; its bytes wait for `Accept` or `Refuse`. No
-    /// answer at all (worker or stage unknown) means refused.
+    /// A block's payload has been received in full and verified. The caller holds it until `Accept` or `Reject`.
+    ///
+    /// If the worker or stage is unknown, neither command is returned, and the block counts as rejected.
     BlockArrived {
-        /// Who sent it.
+        /// The sender.
         worker: WorkerId,
-        /// Which stage.
+        /// The stage.
         stage: Stage,
-        /// Which step.
+        /// The step.
         step: Step,
-        /// Token of the `Compute` that it answers.
+        /// The token of the `Compute` command that this responds to.
         token: Token,
-        /// Which shards it covers.
+        /// The shards that the partial covers.
         block: Block,
         /// Hash of its bytes.
         digest: u64,
     },
-    /// The same for an integer sum, which may cover any range of shards. It is answered by `AcceptSum` or `RefuseSum`.
+    /// Like `BlockArrived`, for an integer sum over any range of shards. The response is `AcceptSum` or `RejectSum`.
     SumArrived {
         /// The sender.
         worker: WorkerId,
@@ -104,7 +108,7 @@ pub enum Event {
         stage: Stage,
         /// The step.
         step: Step,
-        /// The token of the `Compute` that it answers.
+        /// The token of the `Compute` command that this responds to.
         token: Token,
         /// The shards that it covers.
         range: Range<u32>,
@@ -115,38 +119,38 @@ pub enum Event {
     Exchange(ExchangeMessage<ExchangeEvent>),
     /// A worker could not compute a shard.
     ShardFailed {
-        /// Who.
+        /// The worker.
         worker: WorkerId,
-        /// Which stage.
+        /// The stage.
         stage: Stage,
-        /// Token of the `Compute` that it answers.
+        /// The token of the `Compute` command that this responds to.
         token: Token,
-        /// Which shard.
+        /// The failed shard.
         shard: u32,
-        /// Whether another try may help.
+        /// Whether the failure is retryable.
         retry: bool,
-        /// Whether it may be this worker alone that cannot: it may not read the file, or has no room left.
+        /// Whether the failure may be local to this worker, such as a denied path or a full disk.
         own: bool,
-        /// What happened, for the user.
+        /// The error message for the user.
         message: String,
     },
-    /// A worker gives shards of an order back that it has not computed, because another one of the order
-    /// failed: nobody is to blame for these.
+    /// A worker returns shards uncomputed because another shard of the same assignment failed. This does not count as a
+    /// failed attempt for the returned shards.
     ShardsReturned {
-        /// Who.
+        /// The worker.
         worker: WorkerId,
-        /// Which stage.
+        /// The stage.
         stage: Stage,
-        /// Token of the `Compute` that it answers.
+        /// The token of the `Compute` command that this responds to.
         token: Token,
-        /// Which shards.
+        /// The returned shards.
         ranges: Vec<Range<u32>>,
     },
     /// The driver is done with a stage.
     StageClosed {
-        /// Which.
+        /// The stage.
         stage: Stage,
     },
-    /// Time has passed: silence and deadlines are looked at. Several times a second.
+    /// A timer tick, sent several times per second, on which timeouts, stragglers and deadlines are checked.
     Tick,
 }

@@ -26,7 +26,7 @@ pub type PartialHolders = Arc<[(WorkerId, Vec<Range<u32>>)]>;
 /// An event of a reduce-scatter step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExchangeEvent {
-    /// Begins a step, in place of [`crate::Event::StepReady`].
+    /// Begins a step, in place of [`crate::SchedulerEvent::StepReady`].
     StepReady {
         /// The partitions that need an owner.
         partitions: Vec<u32>,

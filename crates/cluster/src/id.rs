@@ -1,10 +1,10 @@
-//! Names of things: newtypes that cannot be mixed up, all of them ordered, printable and serialisable.
+//! Identifier and time newtypes. All of them are ordered, printable and serializable.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A job, by its ULID.
+/// The ID of a job, which is a ULID.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct JobId(pub String);
 
@@ -20,12 +20,13 @@ impl fmt::Display for JobId {
     }
 }
 
-/// A stage of a job: one program over the shards of one view, or a set of one-off tasks.
+/// Identifies a stage of a job. A stage runs one distributed algorithm over the shards of an encoded view, or a set of
+/// one-off tasks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stage {
-    /// Whose stage it is.
+    /// The job that the stage belongs to.
     pub job: JobId,
-    /// Its number in the job; the driver counts.
+    /// The stage's sequence number within the job, assigned by the driver.
     pub number: u32,
 }
 
@@ -50,52 +51,54 @@ macro_rules! number {
 }
 
 number!(
-    /// A worker process, numbered by the coordinator when it joins; a restarted process is another worker.
+    /// The ID that the coordinator assigns to a worker process when it joins. A restarted process gets a new ID.
     WorkerId
 );
 number!(
-    /// Leadership number: rises by one with each [`LeaderStarted`](crate::Entry::LeaderStarted).
+    /// The leader term, which each [`LeaderStarted`](crate::ClusterLogEntry::LeaderStarted) entry increments.
     Term
 );
 number!(
-    /// Rises with each reassignment that a leader makes.
+    /// A counter that the leader increments whenever it issues a new fencing token.
     Generation
 );
 number!(
-    /// A broadcast, partials, update: counted from 0 in each stage.
+    /// The number of a step within a stage, starting at 0. A step is one round of broadcast, partial results and
+    /// update.
     Step
 );
 number!(
-    /// A time or a span in milliseconds of the leader's clock, as written into log entries and passed
-    /// to the engine. Nothing here reads a clock.
+    /// A timestamp or duration in milliseconds on the leader's clock.
+    ///
+    /// This crate never reads a clock: times are passed in through log entries and events.
     Millis
 );
 
 impl Step {
-    /// The step after this one.
+    /// Returns the next step.
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 }
 
 impl Millis {
-    /// This time, `span` later.
+    /// Returns this time plus `span`, saturating on overflow.
     pub fn plus(self, span: Millis) -> Self {
         Self(self.0.saturating_add(span.0))
     }
 
-    /// The span since `earlier`; zero if that is not earlier.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Millis) -> Millis {
         Self(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// The fencing token on every command and report: the pair orders all assignments ever made.
+/// The fencing token carried by every command and report. Tokens are totally ordered by term, then by generation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Token {
-    /// Who leads.
+    /// The term of the leader that issued the token.
     pub term: Term,
-    /// Which of that leader's assignments.
+    /// The sequence number of the token within that term.
     pub generation: Generation,
 }
 

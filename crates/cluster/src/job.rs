@@ -1,13 +1,15 @@
-//! Which job runs when: first the namespace that has the fewest running jobs for its weight, then
-//! priority, then age; no namespace beyond its own limit.
+//! Job queue with weighted fair sharing between namespaces.
+//!
+//! Jobs start in order of their namespace's running jobs per weight (fewest first), then priority, then submission
+//! time. A namespace never exceeds its own concurrency limit.
 //!
 //! ```text
-//! Queued ─ StartJob ─▶ Running ─ FailJob | CancelJob ─▶ Ending ─ JobEnded ─▶ (forgotten)
+//! Queued ─ StartJob ─▶ Running ─ FailJob | CancelJob ─▶ Ending ─ JobEnded ─▶ (removed)
 //!   │                     └──────────────── JobEnded ─────────────────────▶
 //!   └─ FailJob | CancelJob ─▶ Ending
 //! ```
 //!
-//! A job takes its slot from `StartJob` to `JobEnded`, so a job that is being stopped still has it.
+//! A job occupies a slot from `StartJob` until `JobEnded`, including while it is being stopped.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,52 +17,52 @@ use std::fmt;
 
 use crate::id::{JobId, Millis};
 
-/// What a job waits for.
+/// The reason why a job is not making progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Waiting {
-    /// For its turn.
+    /// The job is queued until a slot is free.
     Turn {
-        /// Jobs that would start before it, first the next one.
+        /// The jobs that would start before this one, in starting order.
         ahead: Vec<JobId>,
-        /// Jobs that have a slot.
+        /// The jobs that occupy the slots.
         running: Vec<JobId>,
     },
-    /// For another job of its namespace, which has as many running as it may.
+    /// The job's namespace has reached its limit of running jobs.
     Limit {
-        /// Which namespace.
+        /// The namespace.
         namespace: String,
-        /// Jobs that it may run at the same time.
+        /// The namespace's maximum number of running jobs.
         limit: usize,
     },
-    /// For workers.
+    /// No worker is available for some shards.
     Workers {
-        /// What people call the stage.
+        /// The display name of the stage.
         stage: String,
-        /// Shards that nobody computes.
+        /// Number of unassigned shards.
         shards: u32,
-        /// Workers that are connected but take no new leases.
+        /// Number of workers that are connected but draining.
         draining: usize,
     },
-    /// For workers that are there and open the stage.
+    /// All workers are still opening the stage.
     Preparing {
-        /// What people call the stage.
+        /// The display name of the stage.
         stage: String,
-        /// How many.
+        /// Number of workers.
         workers: usize,
     },
-    /// For a worker that is free to compute shards alone which may have ended others.
+    /// Suspected poison shards are waiting for an idle worker on which to run in isolation.
     Alone {
-        /// What people call the stage.
+        /// The display name of the stage.
         stage: String,
-        /// How many shards.
+        /// Number of shards that are waiting.
         shards: usize,
     },
 }
 
-/// Jobs that are named in a sentence.
+/// Maximum number of jobs that a message lists by ID.
 const NAMED: usize = 3;
 
-/// Some jobs by name: `a, b, c and 4 others`.
+/// Formats a list of jobs as `a, b, c and 4 others`.
 struct Names<'a>(&'a [JobId]);
 
 impl fmt::Display for Names<'_> {
@@ -75,7 +77,7 @@ impl fmt::Display for Names<'_> {
     }
 }
 
-/// `1 shard`, `2 shards`.
+/// Formats a count with its noun: `1 shard`, `2 shards`.
 fn counted(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
@@ -86,7 +88,7 @@ impl fmt::Display for Waiting {
             Waiting::Turn { ahead, running } => {
                 f.write_str("waits for its turn")?;
                 if !running.is_empty() {
-                    write!(f, ": all slots are taken, by {}", Names(running))?;
+                    write!(f, ": all job slots are in use by {}", Names(running))?;
                 }
                 if !ahead.is_empty() {
                     write!(f, "; ahead of it in the queue: {}", Names(ahead))?;
@@ -94,36 +96,36 @@ impl fmt::Display for Waiting {
                 Ok(())
             }
             Waiting::Limit { namespace, limit } => {
-                write!(f, "waits for namespace {namespace}, which may run {limit} at a time and does")
+                write!(f, "waits for namespace {namespace}, which has reached its limit of running jobs ({limit})")
             }
             Waiting::Workers { stage, shards, draining } => {
-                write!(f, "waits for workers: nobody is there to compute {} of {stage}", counted(*shards as usize, "shard"))?;
+                write!(f, "waits for workers: no worker is available to compute {} of {stage}", counted(*shards as usize, "shard"))?;
                 match *draining {
                     0 => Ok(()),
-                    1 => f.write_str(", 1 worker is leaving"),
-                    several => write!(f, ", {several} workers are leaving"),
+                    1 => f.write_str(", 1 worker is draining"),
+                    several => write!(f, ", {several} workers are draining"),
                 }
             }
             Waiting::Preparing { stage, workers } => {
-                let verb = if *workers == 1 { "prepares" } else { "prepare" };
+                let verb = if *workers == 1 { "is preparing" } else { "are preparing" };
                 write!(f, "waits for workers to get ready: {} {verb} {stage}", counted(*workers, "worker"))
             }
             Waiting::Alone { stage, shards } => {
                 let how = if *shards == 1 { "is computed alone" } else { "are computed one at a time" };
-                write!(f, "waits for a free worker: {} of {stage} may have ended others and {how}", counted(*shards, "shard"))
+                write!(f, "waits for a free worker: {} of {stage} may have crashed other workers and {how}", counted(*shards, "shard"))
             }
         }
     }
 }
 
-/// How slots are shared between namespaces.
+/// The fair-share weights and concurrency limits of namespaces.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Shares {
     pub weights: BTreeMap<String, u32>,
     pub limits: BTreeMap<String, usize>,
 }
 
-/// What the queue knows of a job.
+/// The attributes that determine when a job is scheduled.
 #[derive(Debug, Clone)]
 pub(crate) struct Ticket {
     pub namespace: String,
@@ -151,7 +153,7 @@ impl Job {
     }
 }
 
-/// Jobs that have not ended.
+/// The jobs that are queued, running or being stopped.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Jobs {
     jobs: BTreeMap<JobId, Job>,
@@ -167,7 +169,7 @@ impl Jobs {
         Self { shares, ..Self::default() }
     }
 
-    /// Takes a job in; one that is known stays as it is.
+    /// Adds a job to the queue. Does nothing if the job is already known.
     pub fn enqueue(&mut self, id: JobId, ticket: Ticket) {
         if self.jobs.contains_key(&id) {
             return;
@@ -179,7 +181,7 @@ impl Jobs {
         self.jobs.insert(id, Job { ticket, state: State::Queued });
     }
 
-    /// Starts the job whose turn it is, if one of `limit` slots is free.
+    /// Starts and returns the next eligible job, if fewer than `limit` slots are in use.
     pub fn start_next(&mut self, limit: usize) -> Option<JobId> {
         if self.slots >= limit {
             return None;
@@ -194,11 +196,12 @@ impl Jobs {
         Some(id)
     }
 
-    /// What jobs are ordered by; the smallest starts first.
+    /// Returns the job's sort key. The job with the smallest key starts first.
     fn turn<'a>(&'a self, id: &'a JobId) -> impl Ord + 'a {
         self.jobs.get(id).map(|job| {
             let ticket = &job.ticket;
             let weight = self.shares.weights.get(&ticket.namespace).copied().unwrap_or(1).max(1);
+            // Running jobs per unit of weight, in fixed point.
             let share = ((self.taken(&ticket.namespace) as u64) << 32) / u64::from(weight);
             (share, Reverse(ticket.priority), ticket.submitted, id)
         })
@@ -208,17 +211,17 @@ impl Jobs {
         self.slots_of.get(namespace).copied().unwrap_or(0)
     }
 
-    /// The limit of a namespace that has reached it.
+    /// Returns the namespace's limit of running jobs if it has been reached.
     fn full(&self, namespace: &str) -> Option<usize> {
         self.shares.limits.get(namespace).copied().filter(|limit| self.taken(namespace) >= *limit)
     }
 
-    /// Whether stages of the job may run.
+    /// Returns whether the job is running and may open stages.
     pub fn is_running(&self, id: &JobId) -> bool {
         self.jobs.get(id).is_some_and(|job| job.state == State::Running)
     }
 
-    /// Marks the job as ending. False if it is not known or ends already.
+    /// Marks the job as ending. Returns false if it is unknown or already ending.
     pub fn stop(&mut self, id: &JobId) -> bool {
         let Some(job) = self.jobs.get_mut(id) else { return false };
         let started = match job.state {
@@ -231,7 +234,7 @@ impl Jobs {
         true
     }
 
-    /// Forgets the job and frees its slot.
+    /// Removes the job and frees its slot.
     pub fn remove(&mut self, id: &JobId) {
         let Some(job) = self.jobs.remove(id) else { return };
         self.queued.remove(id);
@@ -249,7 +252,7 @@ impl Jobs {
         }
     }
 
-    /// Jobs whose deadline is `now` or earlier; each is told once.
+    /// Returns the jobs whose deadline is at or before `now`. Each job is returned only once.
     pub fn expire(&mut self, now: Millis) -> Vec<JobId> {
         let mut expired = Vec::new();
         while self.deadlines.first().is_some_and(|(deadline, _)| *deadline <= now) {
@@ -258,7 +261,7 @@ impl Jobs {
         expired
     }
 
-    /// Why a queued job waits; `None` if it is not queued.
+    /// Returns the reason why a queued job has not started, or `None` if it is not queued.
     pub fn waiting(&self, id: &JobId, slots: usize) -> Option<Waiting> {
         self.queued.get(id)?;
         let namespace = &self.jobs.get(id)?.ticket.namespace;
@@ -267,19 +270,19 @@ impl Jobs {
         }
         let mut ahead = self.queue();
         ahead.truncate(ahead.iter().position(|other| other == id)?);
-        // Whose namespace is full does not start before it, whatever its turn.
+        // A job whose namespace is at its limit cannot start first, even if it is earlier in the queue.
         ahead.retain(|other| self.jobs.get(other).is_some_and(|job| self.full(&job.ticket.namespace).is_none()));
         Some(Waiting::Turn { ahead, running: self.running() })
     }
 
-    /// Queued jobs in the order in which they would start now.
+    /// Returns the queued jobs in the order in which they would start now.
     pub fn queue(&self) -> Vec<JobId> {
         let mut queue: Vec<_> = self.queued.iter().collect();
         queue.sort_by_key(|id| self.turn(id));
         queue.into_iter().cloned().collect()
     }
 
-    /// Jobs that have a slot.
+    /// Returns the jobs that occupy a slot.
     pub fn running(&self) -> Vec<JobId> {
         self.jobs.iter().filter(|(_, job)| job.has_slot()).map(|(id, _)| id.clone()).collect()
     }
@@ -308,7 +311,7 @@ mod tests {
     #[test]
     fn share_then_priority_then_age() {
         let mut queue = jobs(&[("a", "x", 0, 1), ("b", "x", 0, 2), ("c", "y", 0, 3), ("d", "x", 5, 4)]);
-        // d by priority; then y has nothing running; then a is older than b.
+        // `d` has the highest priority. Then `c` starts because namespace `y` runs nothing, and `a` is older than `b`.
         assert_eq!(starts(&mut queue, 9), ["d", "c", "a", "b"]);
         // A high priority jumps the queue of its own namespace only.
         let mut queue = jobs(&[("a", "x", 9, 1), ("b", "x", 9, 2), ("c", "y", 0, 3)]);
@@ -328,7 +331,7 @@ mod tests {
         assert_eq!(starts(&mut queue, 3), ["x00", "y01", "y03"]);
         assert_eq!(queue.waiting(&"x02".into(), 4), Some(Waiting::Limit { namespace: "x".to_owned(), limit: 1 }));
         let text = queue.waiting(&"y05".into(), 3).map(|waiting| waiting.to_string());
-        assert_eq!(text.as_deref(), Some("waits for its turn: all slots are taken, by x00, y01, y03"));
+        assert_eq!(text.as_deref(), Some("waits for its turn: all job slots are in use by x00, y01, y03"));
     }
 
     #[test]

@@ -1,6 +1,8 @@
-//! Who owes which shards of one step: orders with their tokens, and the verdict on what comes back.
-//! A shard is owed by one worker under one token, or by a second one too while the first is late; what is
-//! revoked is owed no longer, and what is in is owed by nobody.
+//! Shard leases: tracks which worker has been assigned which shards of a step, and validates the returned partials.
+//!
+//! A lease is a set of shards assigned to a worker under a fencing token. A shard is *outstanding* on that worker until
+//! its partial is accepted (the shard is then *covered*) or the lease is revoked. During speculative execution, a shard
+//! is outstanding on two workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,22 +14,22 @@ use crate::id::{Millis, Stage, Step, Term, Token, WorkerId};
 use crate::stage::{count, push_joined};
 use crate::suspect::Suspicion;
 
-/// A lease, for people.
+/// A lease, as shown in status output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseStatus {
-    /// Which stage.
+    /// The stage.
     pub stage: Stage,
-    /// Which step.
+    /// The step.
     pub step: Step,
-    /// Who holds it.
+    /// The worker that holds the lease.
     pub worker: WorkerId,
-    /// Under which token.
+    /// The fencing token of the lease.
     pub token: Token,
-    /// Which shards.
+    /// The outstanding shards.
     pub ranges: Vec<Range<u32>>,
 }
 
-/// Makes tokens: each is greater than all before.
+/// Issues strictly increasing fencing tokens.
 #[derive(Debug, Clone)]
 pub(crate) struct Tokens {
     last: Token,
@@ -48,6 +50,7 @@ impl Tokens {
     }
 }
 
+/// The shards that one `Compute` command assigned to a worker.
 #[derive(Debug, Clone)]
 struct Order {
     token: Token,
@@ -55,20 +58,20 @@ struct Order {
 }
 
 impl Order {
-    /// Whether all of `range` is asked for here.
+    /// Returns whether the lease includes all of `range`.
     fn holds(&self, range: &Range<u32>) -> bool {
         let at = self.ranges.partition_point(|held| held.end <= range.start);
         self.ranges.get(at).is_some_and(|held| held.start <= range.start && range.end <= held.end)
     }
 
-    /// The parts of `range` that are asked for here.
+    /// Returns the parts of `range` that the lease includes.
     fn within(&self, range: &Range<u32>) -> Vec<Range<u32>> {
         let at = self.ranges.partition_point(|held| held.end <= range.start);
         let held = self.ranges[at..].iter().take_while(|held| held.start < range.end);
         held.map(|held| held.start.max(range.start)..held.end.min(range.end)).collect()
     }
 
-    /// Takes out a range that is held.
+    /// Removes `range`, which the lease must include.
     fn remove(&mut self, range: &Range<u32>) {
         let at = self.ranges.partition_point(|held| held.end <= range.start);
         let held = self.ranges[at].clone();
@@ -77,23 +80,24 @@ impl Order {
     }
 }
 
-/// What one worker has to do with a step.
+/// The leases and timings of one worker in one step.
 #[derive(Debug, Clone)]
 struct Holding {
     orders: Vec<Order>,
-    /// Shards that it owes.
+    /// Number of shards that the worker has yet to deliver.
     owed: u32,
-    /// Shards that were ever ordered from it, and those that it delivered itself.
+    /// Total number of shards assigned to the worker. `delivered` counts those that were accepted from it.
     granted: u32,
     delivered: u32,
-    /// When it was first asked for something, when last, and since when it owes nothing.
+    /// The time of the worker's first assignment.
     since: Millis,
     last: Millis,
+    /// The time at which the worker's last outstanding shard was resolved.
     done: Option<Millis>,
 }
 
 impl Holding {
-    /// It owes so many shards less.
+    /// Subtracts `shards` from the outstanding count, and records the finish time if it reaches zero.
     fn settle(&mut self, shards: u32, now: Millis) {
         self.owed -= shards;
         if self.owed == 0 {
@@ -102,7 +106,7 @@ impl Holding {
     }
 }
 
-/// A run of shards that two workers owe: the one that was asked first and the one that helps.
+/// A range of shards that is outstanding on two workers: the original one (`first`) and the speculative one (`second`).
 #[derive(Debug, Clone, Copy)]
 struct Double {
     end: u32,
@@ -116,7 +120,7 @@ impl Double {
     }
 }
 
-/// Tries of a shard that failed or lost its workers.
+/// The attempt history of a shard that has failed or whose workers were lost.
 #[derive(Debug, Clone, Default)]
 struct Tries {
     failures: u32,
@@ -124,51 +128,53 @@ struct Tries {
     suspicion: Suspicion,
 }
 
-/// What a worker owed when it was taken out of a step.
+/// The shards that were outstanding on a worker when they were revoked from it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Lost {
-    /// All of it, ascending.
+    /// All revoked shards, in ascending order.
     pub owed: Vec<Range<u32>>,
-    /// The part of it that nobody else owes, ascending.
+    /// The revoked shards that are not outstanding on another worker and must be reassigned, in ascending order.
     pub missing: Vec<Range<u32>>,
 }
 
-/// A shard that failed.
+/// The state of a shard after a failed attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Failed {
-    /// How often it has failed.
+    /// Number of failed attempts so far.
     pub times: u32,
-    /// Whether nobody owes it now.
+    /// Whether the shard is no longer outstanding on any worker and must be reassigned.
     pub missing: bool,
 }
 
-/// How one worker did in a step.
+/// The progress and timings of one worker in a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Turn {
     pub worker: WorkerId,
-    /// Shards that it was asked for, and that it delivered itself.
+    /// Total number of shards assigned to the worker. `delivered` counts those that were accepted from it.
     pub granted: u32,
     pub delivered: u32,
-    /// When it was first asked, when last, and since when it owes nothing; `None`: it does.
+    /// The time of the worker's first assignment.
     pub since: Millis,
     pub last: Millis,
+    /// The time at which the worker finished, or `None` while it has outstanding shards.
     pub done: Option<Millis>,
     pub owed: u32,
 }
 
-/// What is to be done with a block.
+/// The decision on a received partial.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Accept,
     Refuse(Refusal),
-    /// Its sender should have sent other blocks: some shards are in already; these are not, and nobody
-    /// owes them any more (none, if somebody else does).
+    /// The block is leased to its sender, but some of its shards are already covered, so it is rejected.
+    ///
+    /// Contains the uncovered shards of the block that are not outstanding on another worker and must be reassigned.
     Tangled(Vec<Range<u32>>),
     /// Two copies of the same block differ.
     Nondeterministic(Range<u32>),
 }
 
-/// Why a block is thrown away.
+/// The reason why a partial is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refusal {
     NoStep,
@@ -185,16 +191,16 @@ impl fmt::Display for Refusal {
         match self {
             Refusal::NoStep => f.write_str("no step has begun"),
             Refusal::OtherStep { current } => write!(f, "the stage is at step {current}"),
-            Refusal::OtherTerm { current } => write!(f, "the term is {current}"),
+            Refusal::OtherTerm { current } => write!(f, "the current term is {current}"),
             Refusal::NoSuchBlock { shards } => write!(f, "the tree over {shards} shards has no such block"),
-            Refusal::Repeated => f.write_str("the same block came before"),
-            Refusal::Covered => f.write_str("some of its shards are in already"),
+            Refusal::Repeated => f.write_str("the block is a duplicate"),
+            Refusal::Covered => f.write_str("some of its shards are already covered"),
             Refusal::NotLeased => f.write_str("the worker holds no lease on all of its shards under this token"),
         }
     }
 }
 
-/// One step: who owes what, and what is in.
+/// The leases and shard coverage of one step.
 #[derive(Debug, Clone)]
 pub(crate) struct StepRun {
     pub step: Step,
@@ -202,12 +208,12 @@ pub(crate) struct StepRun {
     shards: u32,
     coverage: Coverage,
     holdings: BTreeMap<WorkerId, Holding>,
-    /// Shards that two workers owe, by first shard. Nothing is owed by three.
+    /// The ranges that are outstanding on two workers, keyed by first shard. No shard is ever outstanding on three.
     doubles: BTreeMap<u32, Double>,
     tries: BTreeMap<u32, Tries>,
-    /// Shards that nobody owes and that are not in.
+    /// Uncovered shards that are not assigned to any worker.
     waiting: Vec<Range<u32>>,
-    /// The same of suspects that must be computed alone.
+    /// Suspected poison shards that are waiting to run in isolation. They are not included in `waiting`.
     apart: BTreeSet<u32>,
 }
 
@@ -242,12 +248,12 @@ impl StepRun {
         self.holdings.values().filter(|holding| holding.owed > 0).count()
     }
 
-    /// Shards that nobody owes and that are not in.
+    /// Returns the number of uncovered shards that are not assigned to any worker.
     pub fn waiting(&self) -> u32 {
         count(&self.waiting) + self.apart.len() as u32
     }
 
-    /// The worker owes these shards from now on. Nobody else owes them and they are not in.
+    /// Leases `ranges` to the worker. The shards must be uncovered and, except for speculative leases, unassigned.
     pub fn grant(&mut self, worker: WorkerId, token: Token, ranges: Vec<Range<u32>>, now: Millis) {
         let fresh = || Holding { orders: Vec::new(), owed: 0, granted: 0, delivered: 0, since: now, last: now, done: None };
         let holding = self.holdings.entry(worker).or_insert_with(fresh);
@@ -258,7 +264,7 @@ impl StepRun {
         holding.orders.push(Order { token, ranges });
     }
 
-    /// The worker owes these shards beside the one that was asked first, who alone owes them so far.
+    /// Grants a speculative lease. Each range is paired with its original worker, which must be its only holder so far.
     pub fn double(&mut self, worker: WorkerId, token: Token, ranges: &[(WorkerId, Range<u32>)], now: Millis) {
         for (first, range) in ranges {
             self.doubles.insert(range.start, Double { end: range.end, first: *first, second: worker });
@@ -268,13 +274,13 @@ impl StepRun {
         self.grant(worker, token, joined, now);
     }
 
-    /// Judges a block; one that is accepted is covered from now on.
+    /// Validates a block, and marks its shards as covered if it is accepted.
     pub fn judge(&mut self, from: (WorkerId, Token), term: Term, block: Block, digest: u64, now: Millis) -> Verdict {
         let range = if block.fits(self.shards) { block.range(self.shards) } else { 0..0 };
         self.judge_range(from, term, range, digest, now)
     }
 
-    /// Judges the partial of any range of shards.
+    /// Validates a partial over any range of shards, and marks them as covered if it is accepted.
     pub fn judge_range(&mut self, from: (WorkerId, Token), term: Term, range: Range<u32>, digest: u64, now: Millis) -> Verdict {
         let (worker, token) = from;
         if token.term != term {
@@ -283,7 +289,7 @@ impl StepRun {
         if range.is_empty() || range.end > self.shards {
             return Verdict::Refuse(Refusal::NoSuchBlock { shards: self.shards });
         }
-        // Compared whatever the token: a late copy is a free test of the promise.
+        // Compare digests before checking the lease, because a late duplicate is a free determinism check.
         match self.coverage.check(range.clone(), digest) {
             Insert::Repeated => return Verdict::Refuse(Refusal::Repeated),
             Insert::Differs => return Verdict::Nondeterministic(range),
@@ -298,10 +304,12 @@ impl StepRun {
         if let Some(holding) = self.holdings.get_mut(&worker) {
             holding.delivered += range.end - range.start;
         }
+        // The other worker of a speculative pair no longer needs to deliver these shards.
         for (part, double) in self.undouble(&range) {
             let other = if double.first == worker { double.second } else { double.first };
             self.settle(other, part.end - part.start, now);
         }
+        // Clear the attempt history of the covered shards.
         while let Some(shard) = self.tries.range(range.clone()).next().map(|(shard, _)| *shard) {
             self.tries.remove(&shard);
         }
@@ -309,7 +317,7 @@ impl StepRun {
     }
 
     fn order(&mut self, worker: WorkerId, token: Token) -> Option<&mut Order> {
-        // Tokens differ between the orders of one worker in one step.
+        // Within a step, each of a worker's leases has a different token.
         self.holdings.get_mut(&worker)?.orders.iter_mut().find(|order| order.token == token)
     }
 
@@ -319,7 +327,8 @@ impl StepRun {
         }
     }
 
-    /// Takes the parts of `range` that two workers owe out of the list of such parts.
+    /// Removes the parts of `range` that are outstanding on two workers from the speculative ranges, and returns them
+    /// in ascending order.
     fn undouble(&mut self, range: &Range<u32>) -> Vec<(Range<u32>, Double)> {
         let mut found = Vec::new();
         while let Some((start, double)) = self.doubles.range(..range.end).next_back().map(|(start, double)| (*start, *double)) {
@@ -339,8 +348,7 @@ impl StepRun {
         found
     }
 
-    /// Takes shards that the worker owes under this token, and that are not in, from it. Returns those that
-    /// it owed, and of these the ones that nobody owes now.
+    /// Revokes the uncovered shards in `range` that are leased to the worker under `token`.
     fn take(&mut self, worker: WorkerId, token: Token, range: &Range<u32>, now: Millis) -> Lost {
         let missing = self.coverage.missing(range.clone());
         let Some(order) = self.order(worker, token) else { return Lost::default() };
@@ -351,12 +359,12 @@ impl StepRun {
         Lost { owed: held, missing }
     }
 
-    /// The worker no longer owes `range`: the parts of it that nobody else owes.
+    /// Ends speculation on `range` after it was revoked from the worker. Returns the parts that no other worker holds.
     fn single(&mut self, worker: WorkerId, range: &Range<u32>) -> Vec<Range<u32>> {
         let mut alone = Vec::new();
         let mut at = range.start;
         for (part, double) in self.undouble(range) {
-            debug_assert!(double.is_of(worker), "only its own shards are taken from a worker");
+            debug_assert!(double.is_of(worker), "shards are revoked only from a worker that holds them");
             if at < part.start {
                 alone.push(at..part.start);
             }
@@ -368,8 +376,10 @@ impl StepRun {
         alone
     }
 
-    /// A block that overlaps what is in. If its own sender owed all of it, that sender will not send the
-    /// rest in other blocks: what is missing has to be ordered again.
+    /// Handles a block that overlaps covered shards.
+    ///
+    /// If the whole block is leased to its sender, the sender will not deliver the uncovered shards separately, so they
+    /// are revoked for reassignment.
     fn untangle(&mut self, worker: WorkerId, token: Token, range: Range<u32>, now: Millis) -> Verdict {
         let holds = self.order(worker, token).is_some_and(|order| order.holds(&range));
         if !holds || self.coverage.missing(range.clone()).is_empty() {
@@ -378,7 +388,7 @@ impl StepRun {
         Verdict::Tangled(self.take(worker, token, &range, now).missing)
     }
 
-    /// The worker is gone: it owes nothing any more.
+    /// Revokes all leases of a worker that has left the stage.
     pub fn revoke(&mut self, worker: WorkerId) -> Lost {
         let Some(holding) = self.holdings.remove(&worker) else { return Lost::default() };
         let ranges = holding.orders.into_iter().flat_map(|order| order.ranges);
@@ -388,7 +398,8 @@ impl StepRun {
         Lost { owed, missing }
     }
 
-    /// Takes a failed shard from its worker; `None` if this worker does not owe it under this token.
+    /// Records a failed attempt and revokes the shard. Returns `None` if it is not outstanding on the worker under
+    /// `token`.
     pub fn fail(&mut self, worker: WorkerId, token: Token, shard: u32, now: Millis) -> Option<Failed> {
         if shard >= self.shards {
             return None;
@@ -403,8 +414,8 @@ impl StepRun {
         Some(Failed { times: tries.failures, missing: !lost.missing.is_empty() })
     }
 
-    /// Takes shards back from their worker, as far as it owes them under this token. Returns those that
-    /// nobody owes now.
+    /// Revokes the shards in `ranges` that are outstanding on the worker under `token`. Returns those that must be
+    /// reassigned.
     pub fn give_back(&mut self, worker: WorkerId, token: Token, ranges: &[Range<u32>], now: Millis) -> Vec<Range<u32>> {
         let shards = self.shards;
         let legal = ranges.iter().filter(|range| range.start < range.end && range.end <= shards);
@@ -413,66 +424,66 @@ impl StepRun {
         missing
     }
 
-    /// Whether the shard failed on this worker.
+    /// Returns whether the shard has failed on this worker.
     pub fn failed_on(&self, shard: u32, worker: WorkerId) -> bool {
         self.tries.get(&shard).is_some_and(|tries| tries.workers.contains(&worker))
     }
 
-    /// A worker was lost that owed the shard. Returns what is held against the shard now.
+    /// Records the loss of a worker on which `shard` was outstanding, and returns the shard's loss history.
     pub fn suspect(&mut self, shard: u32, end: Arc<str>, loss: Option<u64>) -> &Suspicion {
         let suspicion = &mut self.tries.entry(shard).or_default().suspicion;
         suspicion.add(end, loss);
         suspicion
     }
 
-    /// What is held against a shard.
+    /// Returns the shard's loss history, or `None` if it has lost no workers.
     pub fn suspicion(&self, shard: u32) -> Option<&Suspicion> {
         self.tries.get(&shard).map(|tries| &tries.suspicion).filter(|suspicion| suspicion.count() > 0)
     }
 
-    /// Suspects among these shards, ascending.
+    /// Returns the shards in `range` that have lost workers, in ascending order.
     pub fn suspects(&self, range: Range<u32>) -> impl Iterator<Item = (u32, &Suspicion)> {
         self.tries.range(range).map(|(shard, tries)| (*shard, &tries.suspicion)).filter(|(_, suspicion)| suspicion.count() > 0)
     }
 
-    /// Puts shards aside until somebody is there to compute them.
+    /// Queues shards until a worker is available to compute them.
     pub fn set_aside(&mut self, ranges: Vec<Range<u32>>) {
         self.waiting.extend(ranges);
         self.waiting.sort_by_key(|range| range.start);
     }
 
-    /// Takes back what was put aside.
+    /// Removes and returns the deferred shards.
     pub fn take_waiting(&mut self) -> Vec<Range<u32>> {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Whether shards were put aside.
+    /// Returns whether any shards are deferred.
     pub fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Puts a shard aside until a worker is free to compute it and nothing else.
+    /// Queues a suspect shard until an idle worker can run it in isolation.
     pub fn set_apart(&mut self, shard: u32) {
         self.apart.insert(shard);
     }
 
-    /// Shards that wait to be computed alone.
+    /// Returns the shards that are waiting to run in isolation.
     pub fn apart(&self) -> &BTreeSet<u32> {
         &self.apart
     }
 
-    /// Takes the next shard that waits to be computed alone.
+    /// Removes and returns the next shard that is waiting to run in isolation.
     pub fn next_apart(&mut self) -> Option<u32> {
         self.apart.pop_first()
     }
 
-    /// Whether the worker owes this shard.
+    /// Returns whether `shard` is outstanding on the worker.
     pub fn owes(&self, worker: WorkerId, shard: u32) -> bool {
         let orders = self.holdings.get(&worker).map_or(&[][..], |holding| &holding.orders);
         !self.coverage.contains(shard) && orders.iter().any(|order| order.holds(&(shard..shard + 1)))
     }
 
-    /// How everybody did so far.
+    /// Returns the progress and timings of every worker that has had a lease in this step.
     pub fn turns(&self) -> impl Iterator<Item = Turn> {
         self.holdings.iter().map(|(worker, holding)| Turn {
             worker: *worker,
@@ -485,7 +496,7 @@ impl StepRun {
         })
     }
 
-    /// What the worker owes and nobody else does, ascending.
+    /// Returns the shards that are outstanding on this worker and no other, in ascending order.
     pub fn sole(&self, worker: WorkerId) -> Vec<Range<u32>> {
         let orders = self.holdings.get(&worker).map_or(&[][..], |holding| &holding.orders);
         let mut owed: Vec<_> =
@@ -510,7 +521,7 @@ impl StepRun {
         parts
     }
 
-    /// Leases with the shards still owed under them.
+    /// Returns the leases that have outstanding shards.
     pub fn leases(&self, stage: &Stage) -> Vec<LeaseStatus> {
         let mut leases = Vec::new();
         for (worker, holding) in &self.holdings {

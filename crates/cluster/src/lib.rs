@@ -1,13 +1,16 @@
-//! Pure decisions: events in, commands out. Jobs, stages, shards, leases, membership, placement,
-//! retries, drain, and which shards a step has already got. No tokio, files, clocks or entropy.
+//! Cluster scheduling as pure state machines: job queue, stages, shard leases, membership, placement, retries and
+//! draining.
 //!
-//! Two halves that never share state. [`Durable`] changes only when a log entry is applied: what was
-//! promised to a client. [`Engine`] is the leader's own mind: who computes what now; a new leader
-//! starts an empty one and feeds it from `Durable`.
+//! This crate does not use tokio, files, clocks or entropy. It has two parts, which share no state:
+//!
+//! * [`ReplicatedState`] holds everything that was acknowledged to clients. It changes only when a Raft log entry is
+//!   applied.
+//! * [`SchedulerStateMachine`] is the leader's in-memory state, such as which worker computes which shards. A new
+//!   leader starts with an empty one and fills it from `ReplicatedState`.
 //!
 //! ```text
-//! coordinator ── Event ──▶ Engine::handle(event, now) ── Vec<Command> ──▶ executed by the leader only
-//! log entry   ── Entry ──▶ Durable::apply(entry)      ── Reply ──▶ answered to who proposed it
+//! SchedulerEvent  ──▶ SchedulerStateMachine::handle ──▶ Vec<SchedulerCommand>, executed by the leader only
+//! ClusterLogEntry ──▶ ReplicatedState::apply        ──▶ LogEntryReply, returned to the proposer
 //! ```
 
 pub mod command;

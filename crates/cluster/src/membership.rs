@@ -1,8 +1,8 @@
-//! Who is there: workers, when they were last heard of, and who is leaving.
+//! Cluster membership: the connected workers, their heartbeats, and their drain and reservation state.
 //!
 //! ```text
-//! (joined) ─▶ Active ─ DrainRequested ─▶ Draining ─ owes nothing ─▶ (forgotten: DrainDone)
-//!               └── lost, or silent for the timeout ──┴───────────▶ (forgotten)
+//! (joined) ─▶ Active ─ DrainRequested ─▶ Draining ─ no outstanding shards ─▶ (removed: DrainDone)
+//!               └── lost, or heartbeat timeout ───────┴────────────────────▶ (removed)
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,24 +10,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::id::{Millis, Stage, WorkerId};
 use crate::pace::{Judgement, Pace};
 
-/// A worker, for people.
+/// A worker, as shown in status output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerStatus {
-    /// Who.
+    /// The worker's ID.
     pub worker: WorkerId,
     /// Compute threads.
     pub threads: u32,
-    /// When it was last heard of.
+    /// The time of the worker's last message.
     pub seen: Millis,
-    /// Whether it is leaving.
+    /// Whether the worker is draining.
     pub draining: bool,
-    /// Shards that it owes, over all stages.
+    /// Number of outstanding shards over all stages.
     pub owed: u32,
-    /// What it turned out to do of what its threads promise, in parts of 1,024: its share of shards.
+    /// Measured throughput relative to the worker's thread count, where 1,024 is full speed. It scales the worker's
+    /// share of shards.
     pub pace: u32,
-    /// The stage for which it computes a suspect, and nothing else meanwhile.
+    /// The stage for which the worker is reserved to run a suspected poison shard in isolation.
     pub reserved: Option<Stage>,
-    /// Whether it reads what it would take over in some stage: until it is done it gets no suspect.
+    /// Whether the worker is preloading shards for any stage. It gets no suspect shard until it has finished.
     pub reading: bool,
 }
 
@@ -36,20 +37,20 @@ pub(crate) struct Worker {
     pub threads: u32,
     pub seen: Millis,
     pub draining: bool,
-    /// It is about to be lost: nothing is ordered from it any more.
+    /// Whether the worker has missed the heartbeat timeout. It is about to be removed and gets no new shards.
     pub silent: bool,
     pub pace: Pace,
 }
 
-/// A worker that is kept for a shard that must be computed alone.
+/// The reservation of a worker for running a suspected poison shard in isolation.
 #[derive(Debug, Clone)]
 pub(crate) struct Reservation {
     pub stage: Stage,
-    /// The shard that it computes; `None` until it owes nothing else.
+    /// The shard that the worker is computing, or `None` while it still has other work.
     pub shard: Option<u32>,
 }
 
-/// Workers that are there.
+/// The connected workers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Workers {
     workers: BTreeMap<WorkerId, Worker>,
@@ -65,21 +66,21 @@ impl Workers {
         self.workers.insert(id, Worker { threads, seen: now, draining: false, silent: false, pace });
     }
 
-    /// Forgets a worker. False if it was not there.
+    /// Removes a worker. Returns false if it is unknown.
     pub fn remove(&mut self, id: WorkerId) -> bool {
         self.draining.remove(&id);
         self.reserved.remove(&id);
         self.workers.remove(&id).is_some()
     }
 
-    /// Notes a sign of life. False if the worker is not there.
+    /// Records that a message was received from a worker. Returns false if it is unknown.
     pub fn touch(&mut self, id: WorkerId, now: Millis) -> bool {
         let Some(worker) = self.workers.get_mut(&id) else { return false };
         worker.seen = worker.seen.max(now);
         true
     }
 
-    /// Marks a worker as leaving. False if it is not there.
+    /// Marks a worker as draining. Returns false if it is unknown.
     pub fn drain(&mut self, id: WorkerId) -> bool {
         let Some(worker) = self.workers.get_mut(&id) else { return false };
         worker.draining = true;
@@ -91,41 +92,41 @@ impl Workers {
         &self.draining
     }
 
-    /// Threads times pace of a worker that takes new leases.
+    /// Returns the worker's placement weight (threads times pace), or `None` if it does not accept new leases.
     pub fn weight(&self, id: WorkerId) -> Option<u64> {
         let worker = self.workers.get(&id).filter(|worker| !worker.draining && !worker.silent)?;
         Some(u64::from(worker.threads) * u64::from(worker.pace.share()))
     }
 
-    /// The same of one that is not kept for something else.
+    /// Like [`Self::weight`], but also returns `None` for a reserved worker.
     pub fn free_weight(&self, id: WorkerId) -> Option<u64> {
         self.weight(id).filter(|_| !self.reserved.contains_key(&id))
     }
 
-    /// Workers that take new leases.
+    /// Returns the number of workers that are not draining.
     pub fn taking(&self) -> usize {
         self.workers.len() - self.draining.len()
     }
 
-    /// Weight and pace of a worker, leaving or not.
+    /// Returns the weight and the pace of a worker, even if it is draining.
     pub fn pace(&self, id: WorkerId) -> Option<(u64, u32)> {
         let worker = self.workers.get(&id)?;
         let pace = worker.pace.share();
         Some((u64::from(worker.threads) * u64::from(pace), pace))
     }
 
-    /// Takes in how a worker did. True if its weight changed.
+    /// Applies a throughput verdict to a worker. Returns whether its weight changed.
     pub fn judge(&mut self, id: WorkerId, judgement: Judgement, now: Millis) -> bool {
         self.workers.get_mut(&id).is_some_and(|worker| worker.pace.judge(judgement, now))
     }
 
-    /// Gives slow workers that were not measured for a while more to do. Returns them.
+    /// Raises the pace of slow workers that have not been measured for a while, and returns their IDs.
     pub fn recover(&mut self, first: Millis, after: Millis, now: Millis) -> Vec<WorkerId> {
         let recovers = |worker: &mut Worker| worker.pace.recover(first, after, now);
         self.workers.iter_mut().filter_map(|(id, worker)| recovers(worker).then_some(*id)).collect()
     }
 
-    /// Workers that are kept for suspects.
+    /// Returns the workers that are reserved for suspect shards.
     pub fn reserved(&self) -> &BTreeMap<WorkerId, Reservation> {
         &self.reserved
     }
@@ -142,9 +143,11 @@ impl Workers {
         self.workers.iter().map(|(id, worker)| (*id, worker))
     }
 
-    /// Workers that were silent for longer than `timeout`. A leader that itself slept for that long (a
-    /// suspended machine, a stopped process) cannot tell their silence from its own: they get one more
-    /// timeout. They are given nothing any more: what the first of them owed must not go to the second.
+    /// Marks and returns the workers that have sent no message for longer than `timeout`.
+    ///
+    /// Marked workers get no new shards, so the shards of one are not reassigned to another. If the leader itself was
+    /// paused for that long, as on a suspended machine, it cannot tell whether the workers were silent, so their
+    /// timeouts restart.
     pub fn silent(&mut self, now: Millis, timeout: Millis) -> Vec<WorkerId> {
         let slept = self.last_tick.is_some_and(|last| now.since(last) > timeout);
         self.last_tick = Some(now);

@@ -1,41 +1,43 @@
-//! What happened to a stage, for people: losses, joins, second leases, retries, suspects. The engine says
-//! it beside its decisions, so that a job can be explained afterwards.
+//! Scheduling notes: human-readable records of worker losses, joins, speculative leases, retries and suspect shards.
+//!
+//! The scheduler emits them along with its other commands. They go to the job's log, so that its history can be
+//! explained later.
 
 use std::fmt;
 use std::ops::Range;
 
 use crate::id::{Stage, Step, WorkerId};
 
-/// What a note is about.
+/// The kind of a [`SchedulingNote`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum What {
-    /// A worker is gone.
+    /// A worker was lost.
     Lost,
-    /// A worker leaves in good order.
+    /// A worker started draining.
     Leaving,
-    /// A worker gets ready for a stage under way, or is ready.
+    /// A worker is preloading shards to join a running stage, or has finished doing so.
     Joining,
-    /// Shards have other owners than in the step before.
+    /// Shards were assigned to different workers than in the previous step.
     Moved,
-    /// Shards of a straggler are computed a second time.
+    /// A straggler's shards are being executed speculatively on other workers.
     Doubled,
-    /// A worker's share of later steps changes.
+    /// A worker's share of shards changed because of its measured throughput.
     Paced,
-    /// A shard failed, or was given back, and is computed again.
+    /// A shard failed or was returned, and is being retried.
     Retried,
-    /// A worker cannot do what others may be able to, and gets nothing more of the job.
+    /// A worker was excluded from the job after a worker-local failure.
     SetAside,
-    /// A shard is suspected of ending its workers and is computed alone.
+    /// A shard is suspected of crashing its workers and runs in isolation.
     Suspected,
 }
 
 impl What {
-    /// Whether somebody may want to know why.
+    /// Returns whether the note reports a problem that may need attention.
     pub fn is_trouble(self) -> bool {
         matches!(self, What::Lost | What::Retried | What::SetAside | What::Suspected)
     }
 
-    /// The word for it, for programs.
+    /// Returns the stable, machine-readable name of this kind.
     pub fn name(self) -> &'static str {
         match self {
             What::Lost => "lost",
@@ -51,27 +53,28 @@ impl What {
     }
 }
 
-/// One thing that happened to a stage.
+/// A record of a scheduling event in a stage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Note {
-    /// Which stage.
+    /// The stage.
     pub stage: Stage,
-    /// The step under way, or the last one.
+    /// The current or most recent step.
     pub step: Option<Step>,
-    /// Whom it is about.
+    /// The worker concerned, if any.
     pub worker: Option<WorkerId>,
-    /// Which shards.
+    /// The shards concerned.
     pub shards: Vec<Range<u32>>,
-    /// What it is about.
+    /// The kind of event.
     pub what: What,
-    /// In a sentence.
+    /// A one-sentence description for the job's log.
     pub text: String,
 }
 
-/// Ranges as people read them: `4..9, 12, 20..23`; the first few and how many shards there are in all.
+/// Formats shard ranges as `shards 4..9, 12, 20..23`. A long list is truncated and followed by the total number of
+/// shards.
 pub struct Shards<'a>(pub &'a [Range<u32>]);
 
-/// Ranges that are written out.
+/// Maximum number of ranges that are listed.
 const SHOWN: usize = 6;
 
 impl fmt::Display for Shards<'_> {
@@ -87,7 +90,7 @@ impl fmt::Display for Shards<'_> {
         }
         if self.0.len() > SHOWN {
             let all: usize = self.0.iter().map(ExactSizeIterator::len).sum();
-            write!(f, " and others, {all} in all")?;
+            write!(f, " and others, {all} in total")?;
         }
         Ok(())
     }
@@ -104,6 +107,6 @@ mod tests {
         assert_eq!(Shards(&[4..5]).to_string(), "shard 4");
         assert_eq!(Shards(&[4..9, 12..13]).to_string(), "shards 4..9, 12");
         let many: Vec<_> = (0..8).map(|i| i * 4..i * 4 + 2).collect();
-        assert_eq!(Shards(&many).to_string(), "shards 0..2, 4..6, 8..10, 12..14, 16..18, 20..22 and others, 16 in all");
+        assert_eq!(Shards(&many).to_string(), "shards 0..2, 4..6, 8..10, 12..14, 16..18, 20..22 and others, 16 in total");
     }
 }

@@ -6,35 +6,36 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::Millis;
 
-/// What can be set.
+/// Scheduler configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Options {
-    /// A worker that is silent for longer is lost.
+    /// A worker that sends no message for longer than this is considered lost.
     pub heartbeat_timeout: Millis,
-    /// Tries of a shard before the job is failed; 0 counts as 1.
+    /// Maximum number of attempts per shard before the job fails. 0 is treated as 1.
     pub max_attempts: u32,
-    /// Jobs that run at the same time.
+    /// Maximum number of concurrently running jobs.
     pub max_running_jobs: usize,
-    /// Views whose placement is remembered for later stages.
+    /// Number of encoded views whose shard placement is cached for later stages.
     pub remembered_views: usize,
-    /// Weights of namespaces: a namespace of weight 2 may run twice as many jobs as one of weight 1, which
-    /// is the weight of those not listed.
+    /// Fair-share weights by namespace. A namespace of weight 2 may run twice as many jobs as one of the default
+    /// weight 1.
     pub weights: BTreeMap<String, u32>,
-    /// Most jobs of a namespace that run at the same time; those not listed have no limit of their own.
+    /// Maximum number of concurrently running jobs by namespace. Unlisted namespaces have no limit of their own.
     pub namespace_limits: BTreeMap<String, usize>,
-    /// Whether late workers get help and slow ones less to do. Without it everybody keeps a full share, and
-    /// what a worker owes is asked of nobody else until it is lost.
+    /// Enables speculative execution: idle workers also compute a straggler's shards, and slow workers get fewer shards
+    /// in later steps. When disabled, every worker keeps its full share, and its shards are reassigned only if it is
+    /// lost.
     pub speculate: bool,
-    /// A worker that owes shards for longer than this many percent of what the step took the others is
-    /// late: who has nothing to do computes its shards too.
+    /// A worker is a straggler once its shards have been outstanding for this percentage of the time that the other
+    /// workers needed for the step.
     pub speculate_percent: u32,
-    /// No worker is late before this.
+    /// Minimum time before a worker can be considered a straggler.
     pub speculate_floor: Millis,
-    /// Steps are put together until they took this long before workers are compared.
+    /// Minimum total duration of the consecutive steps over which workers' throughput is compared.
     pub pace_window: Millis,
-    /// A slow worker that was not measured for this long is given more to do again; where steps are short it
-    /// gets its first chances sooner, from an eighth of this time on.
+    /// A slow worker that has not been measured for this long gets a larger share again. If steps are short, the first
+    /// increases come sooner, starting at an eighth of this time.
     pub pace_recovery: Millis,
 }
 

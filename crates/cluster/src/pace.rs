@@ -1,62 +1,66 @@
-//! How fast workers turn out to be. A pace is a share of what a worker's threads promise; placement
-//! multiplies by it. It is learnt from the times of whole steps, relative to the other workers, and with
-//! hysteresis: only a worker that is clearly late, twice in a row, is given less, and only one that is
-//! clearly early is given more again. Times, not speeds, raise a pace: a worker with a small share spends
-//! most of a step on what every step costs, so that its speed says little.
+//! Worker throughput estimation, used to give slow workers fewer shards.
+//!
+//! A worker's *pace* is its measured throughput as a fraction of the throughput expected from its thread count. Shard
+//! placement multiplies the thread count by the pace.
+//!
+//! The pace is estimated from the durations of complete steps, relative to the other workers, and with hysteresis. It
+//! falls only if the worker is clearly late twice in a row (or very late once), and rises only if it is clearly early.
+//! Increases are based on duration rather than shards per second, because a worker with few shards spends most of a
+//! step on fixed overhead.
 
 use std::collections::BTreeMap;
 
 use crate::id::{Millis, WorkerId};
 
-/// The pace of a worker that does what its threads promise.
+/// The pace of a worker that runs at the expected speed. All ratios in this module are fixed-point fractions of it.
 pub(crate) const FULL: u32 = 1024;
 
-/// The lowest pace. Few datasets have so many units that this is one.
+/// The minimum pace. With most datasets, a worker at this pace gets no load unit at all.
 const LEAST: u32 = FULL / 64;
 
 /// A worker that takes more than 4/3 of the others' time is late.
 const LATE: u32 = FULL * 3 / 4;
 
-/// One that is late by this much is given less at once.
+/// A worker whose relative speed is below this has its pace reduced immediately, without hysteresis.
 const MUCH_TOO_LATE: u32 = FULL / 3;
 
 /// A worker that takes less than 2/3 of the others' time is early.
 const EARLY: u32 = FULL * 3 / 2;
 
-/// The first chance of a worker that was slow comes after so many steps …
+/// Number of step durations after which a slow worker's pace is first raised to probe whether it has recovered.
 const FIRST_CHANCE: u64 = 64;
 
-/// … but no sooner than this part of the time that chances come after in the long run.
+/// The first probe waits for at least the maximum probe interval divided by this number.
 const SOONEST: u64 = 8;
 
-/// Enough to come from the soonest first chance to that time.
+/// Number of times that the probe delay doubles, which takes it from the shortest delay to the maximum interval.
 const MOST_DOUBLINGS: u8 = 3;
 
-/// Judgements of the same kind in a row before anything moves.
+/// Number of consecutive late or early verdicts that are needed to change the pace.
 const IN_A_ROW: u8 = 2;
 
-/// The pace of one worker.
+/// The throughput estimate of one worker.
 #[derive(Debug, Clone)]
 pub(crate) struct Pace {
     share: u32,
     late: u8,
     early: u8,
-    /// When it was last measured or changed.
+    /// The time at which the pace was last measured or changed.
     judged: Millis,
-    /// How often it was given more without having been measured, since it last had a full share.
+    /// Number of recovery probes since the worker last had the full pace.
     chances: u8,
 }
 
-/// What a window of steps says of a worker.
+/// A worker's speed relative to the other workers, over a window of steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Judgement {
-    /// It is as fast as its pace.
+    /// The worker's speed matches its pace.
     Steady,
-    /// It does only so much (of [`FULL`]) of what its pace promises.
+    /// The worker reached only this fraction (of [`FULL_PACE`]) of the speed expected from its pace.
     Late(u32),
-    /// It was done that much sooner than the others (above [`FULL`]).
+    /// The worker finished sooner than the others by this factor, which is greater than [`FULL_PACE`].
     Early(u32),
-    /// Others had to do its work: it does at most so much of what its pace promises.
+    /// Speculative copies finished the worker's shards first. It reached at most this fraction of the expected speed.
     Overtaken(u32),
 }
 
@@ -65,12 +69,12 @@ impl Pace {
         Self { share: FULL, late: 0, early: 0, judged: now, chances: 0 }
     }
 
-    /// The pace, of [`FULL`].
+    /// Returns the pace as a fraction of [`FULL_PACE`].
     pub fn share(&self) -> u32 {
         self.share
     }
 
-    /// Takes in a judgement. True if the pace changed.
+    /// Applies a verdict. Returns whether the pace changed.
     pub fn judge(&mut self, judgement: Judgement, now: Millis) -> bool {
         self.judged = now;
         let (late, early) = match judgement {
@@ -87,10 +91,11 @@ impl Pace {
         }
     }
 
-    /// Gives a slow worker that has not been measured for a while a chance: it may be well again. The first
-    /// chance comes after `first`, each later one after twice the time, at most `after`: most machines are slow
-    /// for a moment, and a worker without a shard is not measured. One that stays slow soon costs a try each
-    /// `after` only.
+    /// Raises the pace of a slow worker that has not been measured recently, to probe whether it has recovered. Returns
+    /// whether the pace changed.
+    ///
+    /// Most slowdowns are temporary, but a worker without shards is never measured. Probes use exponential backoff: the
+    /// delay starts at `first` and doubles up to `after`, so a permanently slow worker is probed only once per `after`.
     pub fn recover(&mut self, first: Millis, after: Millis, now: Millis) -> bool {
         let wait = (first.0 << self.chances.min(MOST_DOUBLINGS)).min(after.0);
         let due = self.share < FULL && now.since(self.judged).0 >= wait;
@@ -115,14 +120,15 @@ impl Pace {
     }
 }
 
-/// When a worker that was slow gets its first chance, where a step takes so long: a try costs a step or two at
-/// least, so that it is soon only where steps are short.
+/// Returns the delay before the first recovery probe, given the typical step duration and the maximum delay `after`.
+///
+/// A failed probe slows down at least one or two steps, so the delay is short only if steps are short.
 pub(crate) fn first_chance(step: Option<Millis>, after: Millis) -> Millis {
     let steps = step.map_or(after.0, |step| step.0.saturating_mul(FIRST_CHANCE));
     Millis(steps.clamp(after.0 / SOONEST, after.0))
 }
 
-/// What a worker did in the steps of a window.
+/// One worker's totals over the steps of a window.
 #[derive(Debug, Clone, Copy, Default)]
 struct Sample {
     shards: u64,
@@ -130,18 +136,18 @@ struct Sample {
     steps: u32,
 }
 
-/// Times of some steps in a row, until they are long enough to be judged.
+/// Accumulates the timings of consecutive steps until they are long enough to compare workers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Window {
     samples: BTreeMap<WorkerId, Sample>,
     steps: u32,
     millis: u64,
-    /// Most stages that workers computed for at the same time.
+    /// The largest number of stages that ran concurrently during the window.
     rivals: u32,
 }
 
 impl Window {
-    /// A worker did so many shards of a step in that time.
+    /// Records that a worker computed `shards` shards of a step in time `took`.
     pub fn add(&mut self, worker: WorkerId, shards: u32, took: Millis) {
         let sample = self.samples.entry(worker).or_default();
         sample.shards += u64::from(shards);
@@ -149,7 +155,7 @@ impl Window {
         sample.steps += 1;
     }
 
-    /// A step is over. True if the window is long enough to be judged.
+    /// Records the end of a step. Returns whether the window is now long enough to evaluate.
     pub fn step(&mut self, took: Millis, rivals: u32, enough: Millis) -> bool {
         self.steps += 1;
         self.rivals = self.rivals.max(rivals);
@@ -157,12 +163,13 @@ impl Window {
         self.millis >= enough.0
     }
 
-    /// Judges those that took part in every step of the window, and begins a new one. `weight` is what a
-    /// worker was given shards by, and its pace.
+    /// Returns a verdict for each worker that took part in every step of the window, and starts a new window.
+    ///
+    /// `weight` returns a worker's placement weight and its pace.
     pub fn judge(&mut self, weight: impl Fn(WorkerId) -> Option<(u64, u32)>) -> Vec<(WorkerId, Judgement)> {
         let window = std::mem::take(self);
         let whole = window.samples.into_iter().filter(|(_, sample)| sample.steps == window.steps && sample.shards > 0);
-        // Speed per weight, as a whole number: shards · 2^40 / (ms · weight).
+        // Speed per unit of weight in fixed point: `shards * 2^40 / (millis * weight)`.
         let rated = |(worker, sample): (WorkerId, Sample)| {
             let (weight, pace) = weight(worker)?;
             let millis = sample.millis.max(1);
@@ -176,7 +183,7 @@ impl Window {
         let (mut times, mut speeds): (Vec<_>, Vec<_>) = rated.iter().map(|(_, millis, speed, _)| (*millis, *speed)).unzip();
         times.sort_unstable();
         speeds.sort_unstable();
-        // Of an even number the faster one of the two in the middle: with two workers, the better one.
+        // Compare with the median. For an even count, use the faster of the two middle values.
         let (time, speed) = (times[(times.len() - 1) / 2], speeds[speeds.len() / 2]);
         let judged = rated.into_iter().map(|(worker, own_time, own_speed, pace)| {
             let by_time = part(u128::from(time), u128::from(own_time));
@@ -187,8 +194,10 @@ impl Window {
     }
 }
 
-/// Late only if time and speed say so: a worker that happens to have the larger share is late, not slow.
-/// One that computes for several stages may be at the others first.
+/// Classifies a worker from its duration and its speed, both relative to the median.
+///
+/// A worker is late only if both are poor, since one that merely has more shards takes longer without being slow. The
+/// thresholds are relaxed by the number of concurrent stages, because the worker may have served the others first.
 fn judgement(by_time: u32, by_speed: u32, pace: u32, rivals: u32) -> Judgement {
     let best = by_time.max(by_speed).saturating_mul(rivals);
     if best < LATE {
@@ -200,7 +209,7 @@ fn judgement(by_time: u32, by_speed: u32, pace: u32, rivals: u32) -> Judgement {
     }
 }
 
-/// `a / b` in parts of [`FULL`].
+/// Returns `a / b` as a fixed-point fraction of [`FULL_PACE`].
 pub(crate) fn part(a: u128, b: u128) -> u32 {
     u32::try_from(a * u128::from(FULL) / b.max(1)).unwrap_or(u32::MAX)
 }
@@ -211,7 +220,8 @@ mod tests {
 
     const NOW: Millis = Millis(5_000);
 
-    /// Four workers of one thread, the last with this pace and time, shards by pace.
+    /// Returns the verdict for the last of four single-threaded workers. Each of the others computes 10 shards in one
+    /// second.
     fn judge(pace: u32, shards: u32, millis: u64) -> Judgement {
         let mut window = Window::default();
         for worker in 1..=3 {
@@ -229,10 +239,10 @@ mod tests {
         assert_eq!(judge(FULL, 10, 1_300), Judgement::Steady);
         assert_eq!(judge(FULL, 10, 2_000), Judgement::Late(512));
         assert_eq!(judge(FULL, 20, 2_000), Judgement::Steady, "a larger share takes longer");
-        assert_eq!(judge(FULL, 10, 100), Judgement::Steady, "nobody is given more than its threads promise");
+        assert_eq!(judge(FULL, 10, 100), Judgement::Steady, "the pace never exceeds the full pace");
         assert_eq!(judge(102, 1, 1_000), Judgement::Steady);
         assert_eq!(judge(102, 1, 100), Judgement::Early(10 * FULL));
-        assert_eq!(judge(102, 1, 990), Judgement::Steady, "what every step costs says nothing");
+        assert_eq!(judge(102, 1, 990), Judgement::Steady, "fixed overhead per step does not make a worker late");
     }
 
     #[test]
@@ -280,7 +290,7 @@ mod tests {
             waits.push(now.since(since).0);
         }
         assert_eq!(waits, [1_250, 2_500, 5_000, 10_000, 10_000, 10_000]);
-        // Once it has a full share again it counts as well.
+        // Reaching the full pace resets the backoff.
         while pace.share() < FULL {
             pace.judge(Judgement::Early(5_000), now);
         }

@@ -1,5 +1,8 @@
-//! Where shards are computed: contiguous runs of load units, balanced by shards per weight, moved as
-//! little as possible. Pure functions over units; a unit is what lies between two cuts.
+//! Shard placement: weighted load balancing with cache affinity.
+//!
+//! Placement works on load units, which are ranges of shards that are read together (a Parquet row group). `cuts` lists
+//! the boundaries between them. Workers get contiguous runs of units in proportion to their weights, and units move as
+//! little as possible, so that workers can reuse their cached shards.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,19 +11,20 @@ use std::ops::Range;
 use crate::id::WorkerId;
 use crate::stage::push_joined;
 
-/// Who may be given shards, with weights: compute threads times the measured pace (at least 1).
+/// The placement weight of each eligible worker: its compute threads times its measured pace (at least 1).
 pub(crate) type Seats = BTreeMap<WorkerId, u64>;
 
-/// Ranges of shards by worker: ascending, disjoint, adjacent ones joined.
+/// The shards of each worker, as ascending disjoint ranges with adjacent ones merged.
 pub(crate) type Layout = BTreeMap<WorkerId, Vec<Range<u32>>>;
 
-/// Gives every unit a worker. `cuts` are the units' first shards and, last, the number of shards;
-/// `home` is who has had each unit so far. Homes of workers without a seat count as none. There is at
-/// least one seat.
+/// Assigns every load unit to a worker, and returns the owner of each unit.
 ///
-/// Units stay at home while that is balanced; units without a home fill up those who have less than
-/// their share, in contiguous runs; then single units move from the fullest to the emptiest while the
-/// taker ends less full than the giver was. What is balanced already does not move.
+/// `cuts` holds the first shard of each unit, followed by the total number of shards. `home` holds each unit's current
+/// owner; owners that are not in `weights` are ignored. `weights` must not be empty.
+///
+/// Units first stay with their current owners. Unowned units then go, in contiguous runs, to workers that have less
+/// than their share. Finally, single units move from the most loaded worker to the least loaded one, as long as the
+/// receiver ends up less loaded than the donor was. A balanced placement does not change.
 pub(crate) fn place(cuts: &[u32], home: &[Option<WorkerId>], seats: &Seats) -> Vec<WorkerId> {
     let (mut plan, kept) = Plan::filled(cuts, home, seats);
     if kept {
@@ -29,14 +33,16 @@ pub(crate) fn place(cuts: &[u32], home: &[Option<WorkerId>], seats: &Seats) -> V
     plan.owners(home.len())
 }
 
-/// As [`place`], but what has a home stays there, balanced or not.
+/// Like [`place_units`], but assigns only the unowned units and does not rebalance.
 pub(crate) fn fill(cuts: &[u32], home: &[Option<WorkerId>], seats: &Seats) -> Vec<WorkerId> {
     Plan::filled(cuts, home, seats).0.owners(home.len())
 }
 
-/// Spreads items over seats in contiguous runs, proportionally to `share`: item `i` goes to the seat
-/// in whose part of the line its middle lies. Returns an index into `shares` for each item. At least one
-/// share is above 0.
+/// Splits items into contiguous runs whose sizes are proportional to `shares`. Returns an index into `shares` for each
+/// item.
+///
+/// The items are laid end to end, and each belongs to the share that contains its midpoint. At least one share must be
+/// positive.
 pub(crate) fn split(sizes: &[u32], shares: &[u128]) -> Vec<usize> {
     let total: u128 = sizes.iter().map(|size| u128::from(*size)).sum();
     let sum: u128 = shares.iter().sum();
@@ -44,7 +50,7 @@ pub(crate) fn split(sizes: &[u32], shares: &[u128]) -> Vec<usize> {
     let mut owners = Vec::with_capacity(sizes.len());
     for size in sizes {
         let size = u128::from(*size);
-        // middle / (2 · total) ≥ filled / sum, in whole numbers.
+        // Tests `middle / (2 * total) >= filled / sum` in integer arithmetic.
         let middle = 2 * before + size;
         while middle * sum >= 2 * total * filled && seat + 1 < shares.len() {
             seat += 1;
@@ -56,7 +62,7 @@ pub(crate) fn split(sizes: &[u32], shares: &[u128]) -> Vec<usize> {
     owners
 }
 
-/// Joins units of one owner into ranges of shards, by worker.
+/// Converts the owner of each unit into merged shard ranges by worker.
 pub(crate) fn ranges(cuts: &[u32], owners: impl IntoIterator<Item = Option<WorkerId>>) -> Layout {
     let mut ranges = Layout::new();
     for (owner, pair) in owners.into_iter().zip(cuts.windows(2)) {
@@ -86,8 +92,8 @@ impl<'a> Plan<'a> {
         Self { cuts, loads: seats.iter().map(load).collect(), weights }
     }
 
-    /// Everybody has what is at home with it, and the homeless units are settled. Also says whether
-    /// anything was at home.
+    /// Gives each unit to its current owner and distributes the unowned ones. Also returns whether any unit had an
+    /// owner.
     fn filled(cuts: &'a [u32], home: &[Option<WorkerId>], seats: &Seats) -> (Self, bool) {
         let mut plan = Plan::new(cuts, seats);
         let mut homeless = Vec::new();
@@ -114,7 +120,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Units without a home go to those who have less than their share, by what each lacks.
+    /// Distributes unowned units among the workers that have less than their share, in proportion to each one's
+    /// deficit.
     fn settle(&mut self, homeless: &[usize]) {
         let shards = u128::from(self.cuts.last().copied().unwrap_or(0));
         let lacks: Vec<(WorkerId, u128)> = self
@@ -133,15 +140,17 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Shards per weight, to order workers by; exact comparisons are made where it matters.
+    /// Returns the worker's shards per weight in fixed point, for sorting. Moves are decided by an exact comparison.
     fn fullness(&self, worker: WorkerId) -> (u128, WorkerId) {
         let load = &self.loads[&worker];
         ((u128::from(load.shards) << 48) / u128::from(load.weight), worker)
     }
 
-    /// Moves last units from the fullest to the emptiest, those first that lie apart from the giver's others:
-    /// what was scattered by a loss comes together again at the next joiner. Every move lowers the larger fullness of the
-    /// two, and nobody else's rises, so this ends; every turn moves a unit or drops a giver for good.
+    /// Moves units from the most loaded worker to the least loaded one until no move helps.
+    ///
+    /// A donor first gives up the units in its shortest runs, so units that were scattered by a worker loss are
+    /// reunited on the next worker to join. The loop terminates because each iteration either drops a donor for good,
+    /// or lowers the larger of two workers' loads without raising any other.
     fn balance(&mut self) {
         self.loads.values_mut().for_each(|load| shortest_runs_last(&mut load.units));
         let order: Vec<_> = self.loads.keys().map(|worker| self.fullness(*worker)).collect();
@@ -169,7 +178,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// The giver's last unit, if the taker with it is less full than the giver was.
+    /// Returns the donor's last unit if moving it would leave the receiver less loaded than the donor is now.
     fn improving(&self, giver: WorkerId, taker: WorkerId) -> Option<usize> {
         let (from, to) = (&self.loads[&giver], &self.loads[&taker]);
         let unit = *from.units.last().filter(|_| giver != taker)?;
@@ -191,7 +200,7 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Orders units by the length of the runs of neighbours that they form, the longest first.
+/// Sorts units by the length of the contiguous run that they belong to, longest first.
 fn shortest_runs_last(units: &mut [usize]) {
     units.sort_unstable();
     let mut runs: Vec<Range<usize>> = Vec::new();
@@ -205,7 +214,8 @@ fn shortest_runs_last(units: &mut [usize]) {
     units.iter_mut().zip(runs.into_iter().flatten()).for_each(|(place, unit)| *place = unit);
 }
 
-/// Who held which shards of a view, by key, so that the next stage over it finds their caches.
+/// An LRU cache of shard placements by encoded view, so that the next stage over a view can reuse the workers' cached
+/// shards.
 #[derive(Debug, Clone)]
 pub(crate) struct Memory {
     limit: usize,
@@ -221,7 +231,7 @@ struct View {
 }
 
 impl Memory {
-    /// Remembers at most `limit` views, those used last.
+    /// Creates a cache that retains the `limit` most recently used views.
     pub fn new(limit: usize) -> Self {
         Self { limit, uses: 0, views: BTreeMap::new() }
     }
@@ -238,7 +248,8 @@ impl Memory {
         }
     }
 
-    /// Who held each unit's first shard. Nobody, if the view is not known or has another size.
+    /// Returns the cached owner of each unit's first shard. All are `None` if the view is unknown or has a different
+    /// number of shards.
     pub fn recall(&mut self, key: Option<u64>, cuts: &[u32]) -> Vec<Option<WorkerId>> {
         let units = cuts.len() - 1;
         let shards = cuts[units];
@@ -273,7 +284,7 @@ mod tests {
         owners.iter().copied().map(Some).collect()
     }
 
-    /// The layout as `worker: ranges`, a line.
+    /// Formats the layout on one line as `worker: ranges; ...`.
     fn show(cuts: &[u32], owners: &[WorkerId]) -> String {
         let layout = ranges(cuts, homes(owners));
         let line = |(worker, ranges): (&WorkerId, &Vec<Range<u32>>)| format!("{worker}: {ranges:?}");
@@ -315,7 +326,7 @@ mod tests {
             let moved = before.iter().zip(&after).filter(|(a, b)| a != b).count();
             let taken = after.iter().filter(|owner| **owner == last).count();
             let share = units as usize * threads[threads.len() - 1] as usize / threads.iter().sum::<u32>() as usize;
-            assert_eq!(moved, taken, "only the newcomer takes");
+            assert_eq!(moved, taken, "only the new worker receives units");
             assert!(taken.abs_diff(share) <= 1, "{taken} of {share}");
         };
         check(100, &[1, 1]);
@@ -344,7 +355,7 @@ mod tests {
         let mut units = vec![9, 0, 1, 2, 5, 7, 8];
         shortest_runs_last(&mut units);
         assert_eq!(units, [0, 1, 2, 7, 8, 9, 5]);
-        // Worker 2 is lost and comes back as 4: it gets its run again.
+        // Worker 2 is lost and worker 5 joins, taking over the same contiguous run.
         let cuts = uniform(40, 1);
         let before = place(&cuts, &[None; 40], &seats(&[1, 1, 1, 1]));
         let mut left = seats(&[1, 1, 1, 1, 1]);

@@ -1,13 +1,13 @@
-//! A stage under way: who takes part, who has which units, and the step that is being computed.
+//! Scheduling state of a running stage: its workers, the owner of each load unit, and the current step.
 //!
 //! ```text
-//! (opened) ─ StepReady ─▶ step k: orders out ─ every shard in ─▶ complete ─ StepReady ─▶ step k+1 …
-//!                           │ worker lost, shard failed: the rest is ordered again at once
-//!                           │ worker late: what it owes is ordered a second time
-//!                           └ worker joined: reads what it will take over; has it from the step after
+//! (opened) ─ StepReady ─▶ step k: shards leased ─ all covered ─▶ complete ─ StepReady ─▶ step k+1 …
+//!                           │ worker lost or shard failed: uncovered shards are reassigned at once
+//!                           │ straggler: its outstanding shards are executed speculatively
+//!                           └ worker joined: preloads its share, and takes it over in the next step
 //! ```
 //!
-//! Leases stay as they are from step to step unless who takes part, or how fast, has changed.
+//! Leases stay the same from step to step unless the set of workers or their measured throughput changes.
 
 mod exchanging;
 mod joining;
@@ -28,56 +28,61 @@ use crate::pace::Window;
 use crate::placement::{Layout, Seats, fill, place, ranges};
 use crate::stage::{StagePlan, StageProgress, only};
 
-/// What a stage needs from the engine to act.
+/// The parts of the scheduler's state that a stage needs in order to issue commands.
 pub(crate) struct Context<'a> {
     pub workers: &'a Workers,
     pub tokens: &'a mut Tokens,
     pub options: &'a Options,
-    /// Stages with a step under way: a worker computes for all of them, one after the other.
+    /// Number of stages with a step in progress. A worker serves all of them, one after another.
     pub rivals: u32,
     pub now: Millis,
     pub out: &'a mut Vec<Command>,
 }
 
+/// A worker's state within one stage.
 #[derive(Debug, Clone)]
 struct Member {
-    /// Token of the last `OpenStage` that it was sent.
+    /// The token of the last `OpenStage` command sent to the worker.
     opened: Token,
-    /// Whether it may be counted on at the next step.
+    /// Whether the worker can be given shards in the next step.
     ready: bool,
-    /// Whether it has answered.
+    /// Whether the worker has responded to `OpenStage` with `Prepared`.
     answered: bool,
-    /// When it is asked again, since it could not get ready.
+    /// The time at which `OpenStage` is sent again, after a failed attempt to prepare.
     again: Option<Millis>,
 }
 
+/// The scheduling state of one open stage.
 #[derive(Debug, Clone)]
 pub(crate) struct StageRun {
     stage: Stage,
-    /// What people call it.
+    /// The display name of the stage.
     name: String,
+    /// The first shard of each load unit, followed by the total number of shards.
     cuts: Vec<u32>,
     sticky: Option<u64>,
     max_workers: Option<u32>,
     members: BTreeMap<WorkerId, Member>,
-    /// Who has each unit; may name workers that are gone.
+    /// The current owner of each load unit. It may name a worker that has left.
     home: Vec<Option<WorkerId>>,
-    /// Units that members which are not ready yet, or ready since this step began, will take over.
+    /// The units that joining workers preload and will take over, with the future owner of each.
     promised: BTreeMap<usize, WorkerId>,
-    /// Ranges by worker as of the last placement, and the token that they were first ordered under.
+    /// The shard ranges of each worker as of the last placement. They are leased under `token`.
     layout: Layout,
     token: Token,
-    /// The last token of the stage: they rise, whoever they are for.
+    /// The most recent token issued for this stage. A stage's tokens increase across all of its workers.
     latest: Token,
     /// Whether the layout is out of date.
     stale: bool,
-    /// Who has units in this step that it has not read yet.
+    /// The workers that have units in this step that are not in their cache yet.
     cold: BTreeSet<WorkerId>,
-    /// Whose shards were ordered a second time in this step, and who helps with which unit.
+    /// The workers whose shards were executed speculatively in this step.
     late: BTreeSet<WorkerId>,
+    /// The worker that received the speculative lease for each unit in this step.
     helped: BTreeMap<usize, WorkerId>,
-    /// How fast everybody is, and what a step took most of them the last time.
+    /// Recent step timings, from which workers' throughput is estimated.
     window: Window,
+    /// The median time that workers needed for the last step.
     usual: Option<Millis>,
     pub step: Option<StepRun>,
     /// Present during a reduce-scatter step.
@@ -89,7 +94,7 @@ pub(crate) struct StageRun {
 }
 
 impl StageRun {
-    /// A stage that nobody takes part in yet. `cuts` are those of the plan, `home` has an entry for each unit.
+    /// Creates a stage without workers. `cuts` comes from the plan, and `home` holds the initial owner of each unit.
     pub fn new(stage: Stage, plan: &StagePlan, cuts: Vec<u32>, home: Vec<Option<WorkerId>>) -> Self {
         Self {
             name: plan.name(&stage),
@@ -116,7 +121,7 @@ impl StageRun {
         }
     }
 
-    /// What people call it.
+    /// Returns the display name of the stage.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -125,12 +130,12 @@ impl StageRun {
         self.cuts.last().copied().unwrap_or(0)
     }
 
-    /// Whether a step has begun and is not complete.
+    /// Returns whether a step has begun and is not complete.
     pub fn is_under_way(&self) -> bool {
         self.exchange.is_some() || self.step.as_ref().is_some_and(|step| !step.is_complete())
     }
 
-    /// What a step took most workers the last time.
+    /// Returns the median time that workers needed for the last step.
     pub fn usual(&self) -> Option<Millis> {
         self.usual
     }
@@ -139,9 +144,10 @@ impl StageRun {
         self.members.keys().copied()
     }
 
-    /// The key of the view and who has which shards of it, if that is worth remembering.
+    /// Returns the key of the encoded view and the current layout, if they are worth caching for later stages.
     pub fn memory(&self) -> Option<(u64, Layout)> {
-        // A stage for few workers would make the next one start lopsided; one without a step has cached nothing.
+        // A stage with a worker limit would leave the next stage unbalanced, and one that ran no step has cached no
+        // shards.
         let key = self.sticky.filter(|_| !self.is_limited() && !self.layout.is_empty())?;
         Some((key, ranges(&self.cuts, self.home.iter().copied())))
     }
@@ -164,12 +170,12 @@ impl StageRun {
         }
     }
 
-    /// Whether only some of the workers may take part.
+    /// Returns whether the stage limits its number of workers.
     pub fn is_limited(&self) -> bool {
         self.max_workers.is_some()
     }
 
-    /// Shards at home with each worker.
+    /// Returns the number of shards that each worker currently owns.
     fn held(&self) -> BTreeMap<WorkerId, u32> {
         let mut held = BTreeMap::new();
         for (worker, pair) in self.home.iter().zip(self.cuts.windows(2)) {
@@ -180,18 +186,18 @@ impl StageRun {
         held
     }
 
-    /// A worker takes no new leases; what it owes it still delivers.
+    /// Handles the start of a drain: the worker gets no new leases, but still delivers its outstanding shards.
     pub fn drained(&mut self, worker: WorkerId, cx: &mut Context) {
         if self.members.contains_key(&worker) {
             self.stale = true;
             self.promised.retain(|_, owner| *owner != worker);
             let owed = self.owed(worker);
-            let text = format!("worker {worker} leaves: it delivers the {owed} shards that it owes and gets no more");
+            let text = format!("worker {worker} is draining: it finishes its {owed} outstanding shards and gets no new ones");
             self.note(What::Leaving, Some(worker), Vec::new(), text, cx);
         }
     }
 
-    /// A worker is gone; `None` if it had no part in the stage.
+    /// Removes a worker and revokes its leases. Returns `None` if it was not a member of the stage.
     pub fn remove(&mut self, worker: WorkerId) -> Option<Lost> {
         self.members.remove(&worker)?;
         self.lose_holder(worker);
@@ -200,12 +206,12 @@ impl StageRun {
         Some(self.step.as_mut().map(|step| step.revoke(worker)).unwrap_or_default())
     }
 
-    /// Says for people how a worker was lost.
+    /// Emits a note about the loss of a worker.
     pub fn note_loss(&self, worker: WorkerId, owed: &[Range<u32>], reason: &str, cx: &mut Context) {
         let between = self.between();
         let text = match owed {
-            [] => format!("worker {worker} lost {between} while it owed nothing: {reason}"),
-            owed => format!("worker {worker} lost {between} while it owed {}: {reason}", Shards(owed)),
+            [] => format!("worker {worker} lost {between} with no shards outstanding: {reason}"),
+            owed => format!("worker {worker} lost {between} with {} outstanding: {reason}", Shards(owed)),
         };
         self.note(What::Lost, Some(worker), owed.to_vec(), text, cx);
     }
@@ -222,7 +228,7 @@ impl StageRun {
         cx.out.push(Command::Note(Note { stage: self.stage.clone(), step, worker, shards, what, text }));
     }
 
-    /// Begins a step, unless one is under way or it does not come after the last.
+    /// Begins a step and leases its shards. Does nothing if a step is in progress or `step` is not after the last one.
     pub fn begin(&mut self, step: Step, cx: &mut Context) {
         if self.is_under_way() || self.step.as_ref().is_some_and(|last| last.step >= step) {
             return;
@@ -234,7 +240,8 @@ impl StageRun {
         } else if self.refresh(cx) {
             for (worker, ranges) in &self.layout {
                 if cx.workers.reserved().contains_key(worker) {
-                    // It has a suspect in hand: its share waits, so that this is not lost with it.
+                    // The worker is reserved for a suspect shard. Defer its share, so that a crash does not affect
+                    // those shards too.
                     run.set_aside(ranges.clone());
                     continue;
                 }
@@ -248,16 +255,17 @@ impl StageRun {
         self.step = Some(run);
     }
 
-    /// Who has a share of the stage. Workers that have not got ready yet are better than none.
+    /// Returns the weights of the members that get a share of the stage.
     fn seats(&self, workers: &Workers) -> Seats {
         self.seats_by(|worker| workers.weight(worker))
     }
 
-    /// Who may be given shards now.
+    /// Returns the weights of the members that can be given shards now, which excludes reserved workers.
     fn free_seats(&self, workers: &Workers) -> Seats {
         self.seats_by(|worker| workers.free_weight(worker))
     }
 
+    /// Returns the weights of the ready members or, if none is ready, of all members.
     fn seats_by(&self, weight: impl Fn(WorkerId) -> Option<u64>) -> Seats {
         let seats = |ready: bool| -> Seats {
             let members = self.members.iter().filter(|(_, member)| member.ready || !ready);
@@ -267,12 +275,12 @@ impl StageRun {
         if ready.is_empty() { seats(false) } else { ready }
     }
 
-    /// The shares have to be dealt anew before the next step: a worker has another weight.
+    /// Marks the layout as stale after a member's weight has changed, so that it is rebalanced before the next step.
     pub fn reweigh(&mut self, worker: WorkerId) {
         self.stale |= self.members.contains_key(&worker);
     }
 
-    /// Brings the layout up to date. False if nobody is there.
+    /// Recomputes the layout if it is stale. Returns false if no worker is available.
     fn refresh(&mut self, cx: &mut Context) -> bool {
         if self.stale {
             let seats = self.seats(cx.workers);
@@ -291,7 +299,8 @@ impl StageRun {
         true
     }
 
-    /// Who is to have each unit. What is promised to somebody who is not ready yet stays where it is.
+    /// Returns the next owner of each unit. A unit that is promised to a worker that is not ready yet stays with its
+    /// current owner.
     fn owners(&self, seats: &Seats, workers: &Workers) -> Vec<WorkerId> {
         if self.promised.is_empty() {
             return place(&self.cuts, &self.home, seats);
@@ -305,7 +314,7 @@ impl StageRun {
         fill(&self.cuts, &home, seats)
     }
 
-    /// Takes in a placement and says what moved.
+    /// Applies a new placement, and emits a note if shards moved.
     fn settle(&mut self, owners: Vec<WorkerId>, cx: &mut Context) {
         let mut moved = BTreeMap::<WorkerId, Vec<Range<u32>>>::new();
         for (unit, owner) in owners.iter().enumerate() {
@@ -323,7 +332,7 @@ impl StageRun {
         self.window = Window::default();
         if !first && !moved.is_empty() {
             let taken = moved.iter().take(8).map(|(worker, shards)| format!("worker {worker} takes {}", Shards(shards)));
-            let rest = if moved.len() > 8 { format!("; so do {} others", moved.len() - 8) } else { String::new() };
+            let rest = if moved.len() > 8 { format!("; and {} more workers take shards", moved.len() - 8) } else { String::new() };
             let text = format!("shards move {}: {}{rest}", self.between(), taken.collect::<Vec<_>>().join("; "));
             let mut shards: Vec<_> = moved.into_values().flatten().collect();
             shards.sort_by_key(|range| range.start);

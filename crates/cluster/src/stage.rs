@@ -1,35 +1,37 @@
-//! What there is to spread in a stage, and where it stands.
+//! Stage plans and stage progress, and helpers for lists of shard ranges.
 
 use std::ops::Range;
 
 use crate::id::{Stage, Step};
 
-/// What there is to spread in a stage.
+/// The shards of a stage, and the constraints on how they are distributed among workers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StagePlan {
     /// Number of shards (or tasks).
     pub shards: u32,
-    /// Where leases may be cut: first shards of load units, ascending. 0 and `shards` are always cuts,
-    /// listed or not; nothing else is, so an empty list makes one lease of the whole stage.
+    /// The shards at which a lease may start: the first shard of each load unit, in ascending order.
+    ///
+    /// 0 and `shards` are always boundaries, whether or not they are listed. An empty list makes the whole stage one
+    /// lease.
     pub boundaries: Vec<u32>,
-    /// Key of the dataset view. Workers that held shards of this key in an earlier stage get the same
-    /// ones again, so that their caches serve.
+    /// Cache affinity key of the encoded view. Workers get the shards that they held in an earlier stage with the same
+    /// key, so that they can reuse their caches.
     pub sticky: Option<u64>,
-    /// At most so many workers take part; `None`: all.
+    /// Maximum number of workers, or `None` to use all of them.
     pub max_workers: Option<u32>,
-    /// The phase that it belongs to, as people call it; empty: it is called by its number.
+    /// The name of the phase that the stage belongs to. If it is empty, messages refer to the stage by its number.
     pub phase: String,
 }
 
-/// Why a plan cannot be spread.
+/// The reason why a [`StagePlan`] is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
-    /// The boundaries do not rise.
-    #[error("lease boundaries do not rise: {after} after {before}")]
+    /// The boundaries are not strictly increasing.
+    #[error("lease boundaries must be strictly increasing, but {after} follows {before}")]
     Descending {
         /// A boundary.
         before: u32,
-        /// The next one, not above it.
+        /// The next boundary, which is not greater than `before`.
         after: u32,
     },
     /// A boundary lies outside the dataset.
@@ -40,39 +42,40 @@ pub enum PlanError {
         /// Number of shards.
         shards: u32,
     },
-    /// Nobody may take part.
-    #[error("a stage for at most 0 workers can never run: leave the number out or give at least 1")]
+    /// `max_workers` is 0.
+    #[error("a stage limited to 0 workers can never run; omit the limit or set it to at least 1")]
     NoWorkers,
 }
 
 impl StagePlan {
-    /// Shards of a dataset with load units that start at `boundaries`.
+    /// Creates a plan for the shards of a dataset whose load units start at `boundaries`.
     pub fn shards(shards: u32, boundaries: Vec<u32>, sticky: Option<u64>) -> Self {
         Self { shards, boundaries, sticky, max_workers: None, phase: String::new() }
     }
 
-    /// `count` one-off tasks that can be spread at will.
+    /// Creates a plan for `count` one-off tasks, each of which can run on any worker.
     pub fn tasks(count: u32) -> Self {
         Self::shards(count, (0..count).collect(), None)
     }
 
-    /// One task for one worker.
+    /// Creates a plan for a single task on a single worker.
     pub fn one_task() -> Self {
         Self { max_workers: Some(1), ..Self::shards(1, Vec::new(), None) }
     }
 
-    /// The same plan for a phase of that name.
+    /// Sets the name of the phase that the stage belongs to.
     #[must_use]
     pub fn of_phase(self, phase: impl Into<String>) -> Self {
         Self { phase: phase.into(), ..self }
     }
 
-    /// What people call its stage: `phase train`, or by its number where no phase is named.
+    /// Returns the display name of the stage: `phase train`, or `stage JOB/NUMBER` if no phase is set.
     pub fn name(&self, stage: &Stage) -> String {
         if self.phase.is_empty() { format!("stage {stage}") } else { format!("phase {}", self.phase) }
     }
 
-    /// The units of leasing as their first shards and, last, the number of shards; `[0]` if there are none.
+    /// Validates the plan and returns the first shard of each load unit, followed by the number of shards. Returns
+    /// `[0]` for an empty stage.
     pub fn cuts(&self) -> Result<Vec<u32>, PlanError> {
         if self.max_workers == Some(0) {
             return Err(PlanError::NoWorkers);
@@ -93,38 +96,38 @@ impl StagePlan {
     }
 }
 
-/// Where a stage stands, for people.
+/// The progress of a stage, as shown in status output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StageProgress {
-    /// Which stage.
+    /// The stage.
     pub stage: Stage,
     /// The current or last step; `None` before the first.
     pub step: Option<Step>,
-    /// Shards of the stage.
+    /// Total number of shards in the stage.
     pub shards: u32,
-    /// Shards of the step that are in.
+    /// Number of shards whose partials have been accepted in this step.
     pub covered: u32,
-    /// Shards of the step that nobody computes, for want of workers.
+    /// Number of shards in this step that are waiting for a worker.
     pub waiting: u32,
-    /// Workers that owe shards.
+    /// Number of workers that have outstanding shards.
     pub busy: usize,
-    /// Workers that know the stage.
+    /// Number of workers that have been sent the stage.
     pub workers: usize,
-    /// Those of them that have not said yet that they are ready.
+    /// Number of those workers that have not reported ready yet.
     pub preparing: usize,
 }
 
-/// A list of one range.
+/// Returns a list that contains only `range`.
 pub(crate) fn only(range: Range<u32>) -> Vec<Range<u32>> {
     std::iter::once(range).collect()
 }
 
-/// Shards in ranges.
+/// Returns the total number of shards in `ranges`.
 pub(crate) fn count(ranges: &[Range<u32>]) -> u32 {
     ranges.iter().map(|range| range.end - range.start).sum()
 }
 
-/// Appends a range behind the others, joining it to the last one if they touch.
+/// Appends a range, merging it with the last one if they are adjacent.
 pub(crate) fn push_joined(ranges: &mut Vec<Range<u32>>, range: Range<u32>) {
     match ranges.last_mut() {
         Some(last) if last.end == range.start => last.end = range.end,

@@ -1,54 +1,55 @@
-//! Which shard ends its workers. A lost worker makes every shard that it owed a suspect; a shard is only
-//! condemned when a worker is lost that owed nothing else.
+//! Poison shard detection: finds a shard that crashes every worker that computes it.
+//!
+//! When a worker is lost, each of its outstanding shards becomes a suspect. A shard is confirmed as poison, which fails
+//! its job, only when a worker is lost while running it in isolation.
 //!
 //! ```text
-//! leased among others ─ worker lost ─▶ suspect (1) ─ lost again ─▶ suspect (2): alone from now on
-//!         ▲                               │ in: cleared               │ in: cleared
-//!         └───────────────────────────────┴───────────────────────────┘
-//!                                          alone and lost for the third time ─▶ the job fails
+//! leased normally ─ worker lost ─▶ suspect (1) ─ lost again ─▶ suspect (2), runs in isolation
+//!        ▲                            │ accepted: cleared         │ accepted: cleared
+//!        └────────────────────────────┴───────────────────────────┘
+//!                                       third loss, in isolation ─▶ the job fails
 //! ```
 //!
-//! Alone means: it is all that its worker owes to any stage of any job, and nothing else is leased to that
-//! worker meanwhile. So no shard is ever condemned for what another one did, of its own job or another's.
+//! In isolation, the shard is the worker's only outstanding shard in any stage of any job, and the worker gets no other
+//! leases. A shard is therefore never blamed for a crash that another shard caused.
 //!
-//! Chance must not condemn either. A worker that is killed at random takes along what it has in hand; for
-//! the same shard to be there three times within one step it must outlast the time between two kills twice,
-//! which short shards never do. For long ones what else happens tells: chance also hits workers that did
-//! *not* have the shard. Each such loss of the last ten minutes raises the number of losses that condemn a
-//! shard by two. With `n` workers and kills at random a shard's own losses are one in `n` of all: for two
-//! workers or more the bar runs ahead of its count. A poison shard in an otherwise quiet cluster still
-//! needs exactly `max_attempts`, and nothing raises the bar above ten times that.
+//! Random worker losses must not confirm a shard either. To be hit three times within one step, a shard has to outlast
+//! the interval between two losses twice, which a short shard never does. For long shards, the evidence is that random
+//! losses also hit workers that did *not* have the shard. Each such loss in the last ten minutes raises the
+//! confirmation threshold by two. With `n` workers and random losses, one loss in `n` involves a given shard, so with
+//! two or more workers the threshold grows faster than the shard's count. In an otherwise stable cluster the threshold
+//! is exactly `max_attempts`, and it never exceeds ten times that.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::id::Millis;
 
-/// For how long a loss speaks for other shards.
+/// Time for which a worker loss raises the confirmation threshold of unrelated shards.
 const MEMORY: Millis = Millis(600_000);
 
-/// Losses remembered at most.
+/// Maximum number of recent losses that are retained.
 const REMEMBERED: usize = 256;
 
-/// By how much the loss of another worker raises the bar.
+/// Amount by which each unrelated worker loss raises the confirmation threshold.
 const DOUBT: u32 = 2;
 
-/// A shard is condemned at the latest after so many times the usual number of losses.
+/// Upper bound on the confirmation threshold, as a multiple of `max_attempts`.
 const AT_MOST: u32 = 10;
 
-/// Losses of workers that may have been chance.
+/// Recent worker losses that may have been random, each with an ID and a time.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Losses {
     last: u64,
     recent: VecDeque<(u64, Millis)>,
 }
 
-/// The workers that were lost with a shard in hand since it was last in.
+/// The worker losses that occurred while a shard was outstanding, since it was last accepted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Suspicion {
-    /// How each of them ended.
+    /// The cause of each loss.
     pub ends: Vec<Arc<str>>,
-    /// Those among [`Losses`].
+    /// The IDs of the losses that are also recorded in [`RecentLosses`].
     seen: Vec<u64>,
 }
 
@@ -57,7 +58,7 @@ impl Suspicion {
         self.ends.len() as u32
     }
 
-    /// One more worker was lost with it. `loss`: its number among [`Losses`], if it counts there.
+    /// Records another loss. `loss` is its ID in [`RecentLosses`], if it is recorded there.
     pub fn add(&mut self, end: Arc<str>, loss: Option<u64>) {
         self.ends.push(end);
         self.seen.extend(loss);
@@ -65,7 +66,7 @@ impl Suspicion {
 }
 
 impl Losses {
-    /// Remembers a loss that was not that of a worker with one suspect in hand.
+    /// Records the loss of a worker that was not running a suspect shard in isolation, and returns the loss's ID.
     pub fn add(&mut self, now: Millis) -> u64 {
         self.forget(now);
         self.last += 1;
@@ -82,7 +83,7 @@ impl Losses {
         }
     }
 
-    /// Losses after which the shard is condemned, if it was alone.
+    /// Returns the number of losses that confirms the shard as poison, provided that it ran in isolation.
     pub fn needed(&self, suspicion: &Suspicion, max_attempts: u32) -> u32 {
         let own = self.recent.iter().filter(|(number, _)| suspicion.seen.contains(number)).count();
         let others = (self.recent.len() - own) as u32;
@@ -90,13 +91,15 @@ impl Losses {
         usual.saturating_add(others * DOUBT).min(usual.saturating_mul(AT_MOST))
     }
 
-    /// Whether the shard is to be computed alone from now on: before the loss that may condemn it, whatever
-    /// the bar is by then, so that what it does is not held against others.
+    /// Returns whether the shard must run in isolation from now on.
+    ///
+    /// Isolation starts before the earliest loss that could confirm the shard, even if the threshold has been raised,
+    /// so that its crashes are not attributed to other shards.
     pub fn sets_apart(suspicion: &Suspicion, max_attempts: u32) -> bool {
         suspicion.count() >= max_attempts.saturating_sub(1).max(1)
     }
 
-    /// The shard was condemned: its losses were not chance.
+    /// Removes the losses caused by a confirmed poison shard, since they were not random.
     pub fn explain(&mut self, suspicion: &Suspicion) {
         self.recent.retain(|(number, _)| !suspicion.seen.contains(number));
     }

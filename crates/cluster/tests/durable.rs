@@ -1,5 +1,7 @@
-//! The replicated state under any sequence of entries: it never panics, replicas agree, a snapshot at any
-//! point followed by the rest gives the same as applying everything, and what was promised stays so.
+//! Property and example tests for the replicated state.
+//!
+//! For any sequence of entries, applying them never panics, a snapshot plus the remaining entries gives the same state
+//! as a full replay, and acknowledged state is never lost.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -57,7 +59,7 @@ fn entry() -> impl Strategy<Value = Entry> {
     ]
 }
 
-/// What can never be taken back: submitted jobs and their keys, ends, the clock, the term.
+/// Asserts that nothing acknowledged is undone: submitted jobs and their keys, outcomes, the clock and the term.
 fn promises_hold(before: &Durable, after: &Durable) {
     assert!(after.clock >= before.clock && after.term >= before.term);
     for (key, job) in &before.keys {
@@ -76,10 +78,10 @@ fn promises_hold(before: &Durable, after: &Durable) {
         for (number, phase) in &old.phases {
             assert!(phase.finished.is_none() || new.phases[number] == *phase);
         }
-        // Only the end of a phase takes checkpoints away.
+        // Checkpoints are removed only when a phase or the job ends.
         let ended = |job: &JobRecord| job.phases.values().filter(|phase| phase.finished.is_some()).count();
         let kept = old.checkpoints.keys().all(|stage| new.checkpoints.contains_key(stage));
-        assert!(kept || new.has_ended() || ended(new) > ended(old), "job {id} fell back");
+        assert!(kept || new.has_ended() || ended(new) > ended(old), "job {id} lost a checkpoint");
     }
 }
 
@@ -123,7 +125,7 @@ proptest! {
         }
     }
 
-    /// Whoever got no answer proposes again: the second time changes nothing but the clock.
+    /// A proposer that gets no response retries, so applying an entry twice must equal applying it once.
     #[test]
     fn proposals_can_be_repeated(entries in prop::collection::vec(entry(), 0..40)) {
         let mut state = Durable::default();
@@ -134,7 +136,7 @@ proptest! {
             prop_assert_eq!(&state, &once);
             match (first, second) {
                 (Reply::Submitted { job, .. }, again) => prop_assert_eq!(again, Reply::Submitted { job, fresh: false }),
-                // A phase that was left open is entered again, one that has finished is not.
+                // All other entries get the same reply both times.
                 (first, again) => prop_assert_eq!(again, first),
             }
         }
@@ -172,7 +174,7 @@ fn a_key_makes_one_job() {
         (submit("b", Some("k"), "s", 3), known.clone()),
         (submit("a", Some("k"), "s", 3), known),
         (submit("b", None, "s", 4), fresh("b")),
-        (submit("b", None, "t", 4), rejected("job b exists already with another specification: submit under a new id")),
+        (submit("b", None, "t", 4), rejected("job b already exists with a different specification; submit it under a new ID")),
     ]);
     assert_eq!((state.jobs.len(), state.clock), (2, Millis(5)));
     assert_eq!(state.jobs[&JobId("b".to_owned())].submitted, Millis(5));
@@ -204,14 +206,14 @@ fn a_job_lives_once() {
         (saved(3, inline()), Reply::Ok),
         (
             saved(5, Pointer::Inline(vec![0; INLINE_LIMIT + 1])),
-            rejected("job a: checkpoint of 65537 bytes is too wide for the log: store it as an object"),
+            rejected("job a: checkpoint of 65537 bytes is too large for the log; write it to the object store instead"),
         ),
         (Entry::LeaderStarted { now }, Reply::Ok),
         (started(), Reply::Ok),
         (Entry::CancelRequested { job: job(), now }, Reply::Ok),
         (ended(Outcome::Cancelled), Reply::Ok),
         (ended(Outcome::Cancelled), Reply::Ok),
-        (ended(Outcome::Succeeded { result: String::new() }), rejected("job a: already ended with another outcome")),
+        (ended(Outcome::Succeeded { result: String::new() }), rejected("job a: already ended with a different outcome")),
         (Entry::CancelRequested { job: job(), now }, rejected("job a: already ended")),
         (started(), rejected("job a: already ended")),
     ]);
@@ -236,7 +238,7 @@ fn ended_jobs_are_forgotten_after_a_month_with_their_keys() {
     ]);
     assert_eq!(state.jobs.len(), 4);
     state.apply(submit("e", Some("k"), "s", 6 + ENDED_FOR.0));
-    // The queued one stays; the key of `a` is free again.
+    // The queued job `c` is retained, and the key of the evicted job `a` can be reused.
     assert_eq!(state.jobs.keys().map(|job| job.0.as_str()).collect::<Vec<_>>(), ["b", "c", "d", "e"]);
     assert_eq!(state.keys.keys().collect::<Vec<_>>(), ["k", "l"]);
 }
@@ -261,16 +263,16 @@ fn a_token_works_once() {
         expires: Millis(expires),
         now: Millis(now),
     };
-    let again = || rejected("the join token has been used already: each works once; make a new one");
-    let late = || rejected("the join token has expired by the cluster's clock; make a new one");
+    let again = || rejected("the join token has been used already and is valid only once; create a new one");
+    let late = || rejected("the join token has expired according to the cluster's clock; create a new one");
     let state = check(&[
         (used("a", "k", 10, 1), Reply::Ok),
-        // The node got no answer and asks again.
+        // The node received no response and retries.
         (used("a", "k", 10, 2), Reply::Ok),
         (used("a", "l", 10, 2), again()),
         (used("b", "k", 20, 3), Reply::Ok),
         (used("c", "k", 30, 12), Reply::Ok),
-        // Forgotten by now, and over; also for a leader whose clock is behind.
+        // Token `a` has been evicted but is still rejected as expired, even by a leader whose clock is behind.
         (used("a", "l", 10, 5), late()),
         (used("b", "l", 20, 5), again()),
     ]);

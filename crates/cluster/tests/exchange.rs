@@ -173,7 +173,7 @@ impl ExchangeWorld<'_> {
                         .extend(is_current.then_some((worker, WorkerTask::Reduce(step, token, partition, holders))));
                 }
                 if is_missing || self.draw(60) == 0 {
-                    // A holder that was released too early is no excuse for an abort.
+                    // An abort is not justified if the scheduler released a holder too early.
                     self.is_disturbed |= !is_missing && step == self.step;
                     self.wrap(step, ExchangeEvent::Failed { worker, token, message: "unreachable".into() })
                 } else {
@@ -185,7 +185,7 @@ impl ExchangeWorld<'_> {
         self.tell(event);
     }
 
-    /// Lets one random thing happen.
+    /// Performs one random action.
     fn run_round(&mut self, has_faults: bool) {
         let pick = self.draw(self.held.len().max(1));
         match (self.draw(if has_faults { 100 } else { 80 }), self.held.keys().nth(pick).copied()) {
@@ -219,7 +219,7 @@ impl ExchangeWorld<'_> {
 }
 
 fn simulate(seed: u64, counts: &mut FaultCounts) {
-    // Random deaths must not condemn a shard here, and silence is not simulated.
+    // Random kills must not confirm a poison shard here, and heartbeats are not simulated.
     let options = Options { heartbeat_timeout: Millis(1 << 40), max_attempts: 1_000, ..Options::default() };
     let stage = Stage { job: "job".into(), number: seed as u32 % 3 };
     let mut world = ExchangeWorld {

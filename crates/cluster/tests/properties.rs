@@ -1,6 +1,8 @@
-//! Random histories: workers that compute, die, stall, come back and repeat themselves, drivers that
-//! step, cancels, new leaders. The world checks every command against a plain model of its own
-//! (`world/mod.rs`); then the network calms and everything must come to its end.
+//! Property tests of the scheduler with random histories of worker faults, duplicate messages, cancellations and leader
+//! changes.
+//!
+//! The simulator (`world/mod.rs`) checks every command against a simple reference model. The faults then stop, and
+//! every job must finish.
 
 use crate::world::{Op, World};
 use proptest::prelude::*;
@@ -36,7 +38,7 @@ fn op() -> impl Strategy<Value = Op> {
 proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 20_000, ..ProptestConfig::default() })]
 
-    /// Safety at every event, and after the storm every job ends.
+    /// Checks safety after every event, and that every job ends once the faults stop.
     #[test]
     fn whatever_happens_steps_are_exact_and_jobs_end(ops in prop::collection::vec(op(), 1..160)) {
         let mut world = World::new(Term(1));

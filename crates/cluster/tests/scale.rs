@@ -1,6 +1,7 @@
-//! The size that is promised: 1,000 workers, 100,000 shards, in one step, over many, and with many of the
-//! workers dying one by one. Nothing is timed (a test that looks at a clock is a coin toss): a quadratic
-//! loop would show itself by minutes where seconds are usual.
+//! Scalability tests with 1,000 workers and 100,000 shards, including many consecutive worker losses.
+//!
+//! Nothing is timed, because timing assertions are flaky. A quadratic loop would show up as a run of minutes instead of
+//! seconds.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -63,10 +64,11 @@ impl Cluster {
         self.tell(Event::WorkerLost { worker, reason: "killed".to_owned() });
     }
 
-    /// Everybody delivers, as shards or as the fewest blocks. Returns the number of blocks.
+    /// Delivers all assigned shards, one per block if `single` is set and otherwise in the fewest blocks. Returns the
+    /// number of blocks.
     fn deliver(&mut self, step: u64, single: bool) -> usize {
         let mut blocks = 0;
-        // Suspects are ordered one by one, as workers become free.
+        // Suspect shards are assigned one at a time as workers become idle, so the list can grow during the loop.
         while let Some((worker, token, ranges)) = self.orders.pop() {
             for range in ranges {
                 *self.computed.entry(worker).or_default() += range.end - range.start;
@@ -114,9 +116,11 @@ fn many_of_them_die_one_by_one_and_come_back() {
     assert_eq!(cluster.completed, 2);
 }
 
-/// Fifty workers of a hundred are killed, one after the other, and fifty join. Runs break up, but what a loss
-/// scatters comes together again at the next joiner: 17 levels of the tree, so an undisturbed worker has up
-/// to 32 blocks and 8 on average; three levels' worth for each is the bound, and 20 on average.
+/// Checks that placement does not fragment when 50 of 100 workers are killed and replaced one at a time.
+///
+/// The units that a loss scatters are reunited on the next worker to join. The reduction tree has 17 levels, so a
+/// worker with one contiguous range sends up to 32 blocks, and 8 on average. The test allows three blocks per level for
+/// any worker, and 20 on average.
 #[test]
 fn blocks_stay_few_after_fifty_kills_and_joins() {
     let mut cluster = Cluster::of(100, 16);

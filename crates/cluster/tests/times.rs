@@ -1,5 +1,6 @@
-//! What the engine is worth in time: stragglers, stopped workers, joiners, poison shards and chaos, in a
-//! cluster whose every millisecond is simulated. `-- --nocapture` shows the figures.
+//! Scheduler performance in simulated time, with stragglers, paused workers, joins, poison shards and random kills.
+//!
+//! Run with `-- --nocapture` to print the measurements.
 
 use crate::clockwork::{Clockwork, Work};
 use proptest::prelude::*;
@@ -9,7 +10,7 @@ fn quiet(workers: u64) -> Clockwork {
     Clockwork::new(workers, Options::default(), 1)
 }
 
-/// Time of a job on four workers, with something done to the cluster before each millisecond.
+/// Runs a job on four workers, calling `disturb` before every millisecond. Returns the job's duration and the cluster.
 fn time(work: &Work, mut disturb: impl FnMut(&mut Clockwork)) -> (u64, Clockwork) {
     let mut world = quiet(4);
     world.submit("a", work.clone());
@@ -56,7 +57,7 @@ fn a_worker_that_is_well_again_gets_its_share_back() {
     assert!(world.engine.workers()[3].pace > 900);
 }
 
-/// A machine that was busy for a moment while steps were short: its worker is not left out for long.
+/// When steps are short, a worker that was paused briefly must soon get its full share back.
 #[test]
 fn a_worker_that_was_held_up_is_soon_given_work_again() {
     let work = Work { shards: 160, unit: 40, steps: 2_000, compute: 1, read: 10, ..Work::default() };
@@ -76,7 +77,7 @@ fn a_worker_that_was_held_up_is_soon_given_work_again() {
     assert!(least <= 256 && back < 9_000, "pace {least}, back after {back} ms");
 }
 
-/// What costs time with speculation off: everybody waits for the slow one, whose share stays what it was.
+/// With speculation disabled, the slow worker keeps its share and every step waits for it.
 #[test]
 fn without_speculation_every_worker_contributes_its_full_share() {
     let mut world = Clockwork::new(4, Options { speculate: false, ..Options::default() }, 1);
@@ -89,7 +90,7 @@ fn without_speculation_every_worker_contributes_its_full_share() {
     assert_eq!(world.failed("a"), None);
 }
 
-/// Row 5: the lease would end after ten seconds, and nobody waits for that.
+/// Row 5 of the fault matrix: the step does not wait for the ten-second heartbeat timeout.
 #[test]
 fn a_stopped_worker_delays_a_step_by_less_than_its_lease() {
     let work = Work { steps: 100, ..Work::default() };
@@ -134,7 +135,7 @@ fn a_joiner_contributes_within_two_steps_of_ready() {
     let process = &world.processes[&joined.expect("it joined")];
     assert_eq!(process.units_read, 8, "it reads its fifth of 40 units, once");
     let others: u32 = world.processes.values().map(|process| process.units_read).sum();
-    assert_eq!(others, 48, "nobody else reads anything again");
+    assert_eq!(others, 48, "no other worker reads a unit again");
 }
 
 #[test]
@@ -147,7 +148,7 @@ fn a_poison_shard_fails_its_job_after_three_losses_and_no_other() {
         world.run(600_000);
         assert_eq!(world.losses, 3);
         let message = world.failed("a").expect("it is poisoned");
-        assert!(message.starts_with(&format!("shard {poison} of stage a/0 ended 3 workers")), "{message}");
+        assert!(message.starts_with(&format!("shard {poison} of stage a/0 crashed 3 workers")), "{message}");
         assert_eq!((world.failed("bb"), world.failed("ccc")), (None, None));
     }
 }
@@ -166,7 +167,8 @@ fn two_poison_shards_fail_their_two_jobs() {
     assert_eq!(world.failed("ccc"), None);
 }
 
-/// A worker of four is killed every two seconds and comes back after one, for ten minutes: row 1.
+/// Row 1 of the fault matrix: runs two jobs for up to `minutes`, while one of four workers is killed every two seconds
+/// and replaced a second later.
 fn chaos(work: Work, seed: u64, minutes: u64) -> Clockwork {
     let mut world = Clockwork::new(4, Options { max_running_jobs: 2, ..Options::default() }, seed);
     world.submit("a", work.clone());
@@ -184,7 +186,7 @@ fn chaos(work: Work, seed: u64, minutes: u64) -> Clockwork {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 4, max_shrink_iters: 0, ..ProptestConfig::default() })]
 
-    /// Short shards: many steps between two kills.
+    /// Shards are short, so many steps complete between two kills.
     #[test]
     fn random_kills_never_fail_a_job(seed in any::<u64>()) {
         let work = Work { steps: 1_000_000, ..Work::default() };
@@ -200,7 +202,7 @@ proptest! {
         assert!(done * 2 >= calm, "throughput fell from {calm} to {done} steps a minute");
     }
 
-    /// Shards that take longer than the time between two kills are hit again and again by chance.
+    /// Shards that take longer than the interval between two kills are hit repeatedly by chance.
     #[test]
     fn random_kills_never_condemn_a_long_shard(seed in any::<u64>()) {
         chaos(Work { shards: 12, unit: 1, steps: 1_000_000, compute: 3_000, ..Work::default() }, seed, 10);

@@ -1,5 +1,7 @@
-//! Checks over rows: which tables they are about, what is counted of these, and what the counts say. All rows of a table are
-//! counted in one pass; each check for equal rows takes its own, and so does each look at rows that break one.
+//! Data quality checks: planning and evaluation of a job's `checks` section.
+//!
+//! Checks are grouped by the rows that they validate. All row-level checks of a group are counted in one pass. Each
+//! uniqueness check needs its own pass, and so does collecting example rows for each failed check.
 
 use arrow::datatypes::Schema as ArrowSchema;
 use serde::{Deserialize, Serialize};
@@ -19,55 +21,56 @@ use crate::pipeline::FitRequest;
 use crate::view::{Output, RowIds, Source, View};
 use crate::{roles, times};
 
-/// Rows that break a check which are shown.
+/// Maximum number of example rows reported for a failed check.
 const SHOWN: usize = 10;
 
-/// What a check came to.
+/// The result of one data quality check.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CheckOutcome {
     /// Name of the check.
     pub name: String,
-    /// What a broken one does.
+    /// Whether a failure is an error or a warning.
     pub severity: Severity,
-    /// Whether it holds.
+    /// Whether the check passed.
     pub passed: bool,
-    /// Values that break it; for a number of rows 1 if it is broken.
+    /// Number of values that violate the check. A failed row count check reports 1.
     pub violations: u64,
-    /// Rows that were looked at.
+    /// Number of rows checked.
     pub rows: u64,
-    /// One line for people.
+    /// A one-line summary for users.
     pub message: String,
-    /// The first rows that break it.
+    /// The first rows that violate the check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub examples: Option<ExamplesOutput>,
 }
 
-/// Whose rows some checks are about.
+/// The rows that a check validates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rows {
-    /// The prepared ones.
+    /// The prepared rows.
     Prepared,
-    /// Those of a table or view of the job.
+    /// The rows of one of the job's tables or views.
     Table(String),
-    /// Those that a query gives.
+    /// The result of an SQL query.
     Query(String),
-    /// The prepared ones beside what they would have been at earlier dates.
+    /// The prepared rows, compared with their values as of earlier dates (a look-ahead check).
     Past(Past),
 }
 
-/// What is known before the rows of a check are planned.
+/// Information needed to plan the input rows of a check.
 #[derive(Debug, Clone, Copy)]
 pub struct Known<'a> {
-    /// Prepared columns.
+    /// Schema of the prepared rows.
     pub prepared: &'a ArrowSchema,
-    /// Dates of [`Rows::Past`], nanoseconds since 1970.
+    /// Cutoff dates for [`CheckSource::Past`], in nanoseconds since the Unix epoch.
     pub dates: &'a [i64],
 }
 
-/// A look for the dates of a check: the times below which so many equal parts of the prepared rows lie.
+/// Returns the request that computes the cutoff dates of a look-ahead check: `past.dates` evenly spaced quantiles of
+/// the time column.
 ///
 /// # Errors
-/// Nothing says when a prepared row is.
+/// Returns an error if the prepared rows have no time column.
 pub fn dates(job: &Job, past: &Past, prepared: &ArrowSchema) -> Result<FitRequest, JobError> {
     let inputs = roles::columns(prepared).inputs();
     let shares: Vec<f64> = (1..=past.dates).map(|part| f64::from(part) / f64::from(past.dates)).collect();
@@ -75,10 +78,11 @@ pub fn dates(job: &Job, past: &Past, prepared: &ArrowSchema) -> Result<FitReques
 }
 
 impl Rows {
-    /// A job whose prepared rows are these; `place` is that of the first check about them.
+    /// Returns a job whose prepared rows are this source's rows. `place` is the job-file path of the first check that
+    /// uses the source.
     ///
     /// # Errors
-    /// The job has no such table, or does not say when its rows were known.
+    /// Returns an error if the table does not exist, or if a look-ahead check lacks the time columns that it needs.
     pub fn job(&self, job: &Job, place: &str, known: Known<'_>) -> Result<Job, JobError> {
         let mut tables = job.tables.clone();
         let prepare = match self {
@@ -87,9 +91,9 @@ impl Rows {
                 let Some(at) = tables.iter().position(|table| table.name == *name) else {
                     let names = tables.iter().map(|table| table.name.as_str()).chain([PREPARED]);
                     let hint = meant(name, names.clone(), "there are:");
-                    return Err(JobError::at(format!("{place}.table"), format!("there is no table `{name}`")).hint(hint));
+                    return Err(JobError::at(format!("{place}.table"), format!("unknown table `{name}`")).hint(hint));
                 };
-                // Without SQL the last table stands for itself.
+                // A job without `prepare` reads its last table.
                 tables.truncate(at + 1);
                 None
             }
@@ -133,7 +137,7 @@ impl Rows {
     }
 }
 
-/// Whose rows a check is about.
+/// Returns the source of the rows that `check` validates.
 fn rows_of(check: &Check) -> Rows {
     let kind = called(&check.rule.kind);
     match (kind.map_or(About::Rows, |kind| (kind.about)(&check.rule.args, check.table.as_deref())), &check.table) {
@@ -144,7 +148,7 @@ fn rows_of(check: &Check) -> Rows {
     }
 }
 
-/// Whether a check may read a table: it names it, or its query does.
+/// Returns whether `check` may read `table`, either directly or because its query mentions the name.
 pub(crate) fn may_read(check: &Check, table: &str) -> bool {
     match rows_of(check) {
         Rows::Table(name) => name == table,
@@ -153,23 +157,23 @@ pub(crate) fn may_read(check: &Check, table: &str) -> bool {
     }
 }
 
-/// Checks about the same rows, by their places in the job.
+/// Checks that validate the same rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
-    /// Whose rows.
+    /// The rows to validate.
     pub rows: Rows,
-    /// Places, ascending.
+    /// Indices into the job's `checks`, in ascending order.
     pub checks: Vec<usize>,
 }
 
 impl Group {
-    /// The place in the job file of its first check.
+    /// Returns the job-file path of the group's first check.
     pub fn place(&self) -> String {
         format!("checks[{}]", self.checks[0])
     }
 }
 
-/// The checks of a job by whose rows they are about.
+/// Groups the job's checks by the rows that they validate.
 pub fn groups(job: &Job) -> Vec<Group> {
     let mut out: Vec<Group> = Vec::new();
     for (at, rows) in job.checks.iter().map(rows_of).enumerate() {
@@ -181,25 +185,25 @@ pub fn groups(job: &Job) -> Vec<Group> {
     out
 }
 
-/// How many tables are prepared for checks alone.
+/// Returns the number of additional datasets that are prepared only for checks.
 pub fn others(job: &Job) -> usize {
     groups(job).iter().filter(|group| group.rows != Rows::Prepared).count()
 }
 
-/// The checks of a group over the columns of its rows.
+/// The checks of one group, planned against the schema of its rows.
 pub struct Planned<'a> {
     job: &'a Job,
-    /// Its columns say what changed, and nothing else.
+    /// Whether the rows are the output of a look-ahead check, whose string columns only describe what changed.
     tells_changes: bool,
     frame: Frame,
     checks: Vec<(usize, &'a Check, Plan)>,
 }
 
 impl<'a> Planned<'a> {
-    /// Plans the checks.
+    /// Plans the checks of `group` against the schema `rows`.
     ///
     /// # Errors
-    /// Everything that is wrong with them, each with its place in the job file.
+    /// Returns all validation errors, each with its path in the job file.
     pub fn new(job: &'a Job, group: &Group, rows: &ArrowSchema) -> Result<Self, Vec<JobError>> {
         let frame = roles::columns(rows);
         let (mut checks, mut errors) = (Vec::new(), Vec::new());
@@ -213,7 +217,7 @@ impl<'a> Planned<'a> {
                 errors.push(JobError::at(path, format!("`{}` is not a kind of check", check.rule.kind)));
                 continue;
             };
-            // Jobs also come from programs, which no reader of files has looked at.
+            // Validate the arguments here too, because jobs submitted through the API bypass the job file parser.
             if let Value::Object(written) = &check.rule.args
                 && let Err((_, message, hint)) = (kind.keep)(written.clone())
             {
@@ -238,8 +242,8 @@ impl<'a> Planned<'a> {
         View { params: self.job.params.clone(), ..View::of(self.frame.inputs()) }
     }
 
-    /// What is counted: one `counts` request if any check needs it, then a `duplicates` request for each that looks for equal
-    /// rows.
+    /// Returns the statistics to compute: one `counts` request if any check needs it, followed by one `duplicates`
+    /// request per uniqueness check.
     pub fn requests(&self) -> Vec<FitRequest> {
         let mut out = Vec::new();
         let flags: Vec<Output> = self.checks.iter().flat_map(|(at, check, plan)| flags(*at, check, plan)).collect();
@@ -256,7 +260,7 @@ impl<'a> Planned<'a> {
         out
     }
 
-    /// The results of the requests over no rows at all.
+    /// Returns the results that the requests would produce for an empty dataset.
     pub fn of_no_rows(&self) -> Vec<Value> {
         let none = |request: &FitRequest| match request.program.name.as_str() {
             "duplicates" => json!({"rows": 0, "distinct": 0, "duplicates": 0}),
@@ -265,10 +269,10 @@ impl<'a> Planned<'a> {
         self.requests().iter().map(none).collect()
     }
 
-    /// What the results of the requests, in their order, say of each check by its place.
+    /// Evaluates each check from `results`, which must be in the order of [`Self::requests`].
     ///
     /// # Errors
-    /// A result is missing or another program's.
+    /// Returns an error if a result is missing or malformed.
     pub fn judge(&self, results: &[Value]) -> Result<Vec<Judged<'_>>, FitError> {
         let mut results = results.iter();
         let mut next = |label: &str| {
@@ -277,7 +281,7 @@ impl<'a> Planned<'a> {
         };
         let any = self.checks.iter().any(|(_, _, plan)| matches!(plan.asks, Asks::Rows(_)));
         let counts: CountsOutput = if any { facts::read("check rows", next("check rows")?)? } else { CountsOutput::default() };
-        // Without rows there are no counts at all.
+        // An empty dataset has no counts.
         let count = |name: String| counts.all.columns.iter().find(|column| column.name == name).map_or(0, |column| column.count);
         let mut out = Vec::new();
         for (at, check, plan) in &self.checks {
@@ -301,7 +305,7 @@ impl<'a> Planned<'a> {
                 passed,
                 violations: verdict.violations,
                 rows: counted.rows,
-                message: if passed { format!("holds in {} rows", counted.rows) } else { verdict.message },
+                message: if passed { format!("passed on {} rows", counted.rows) } else { verdict.message },
                 examples: None,
             };
             out.push(Judged { at: *at, outcome, check, plan, broken: counted.broken, repeated });
@@ -309,7 +313,8 @@ impl<'a> Planned<'a> {
         Ok(out)
     }
 
-    /// A look at the rows that break a check, if it is broken by any: what it is about first, then the job's key.
+    /// Returns a request for example rows that violate a failed check, or `None` if there are none to show. The checked
+    /// columns come first, followed by the job's key.
     pub fn look(&self, judged: &Judged<'_>) -> Option<FitRequest> {
         let (tests, about): (Vec<&Test>, Vec<&String>) = match &judged.plan.asks {
             _ if judged.outcome.passed => return None,
@@ -342,17 +347,17 @@ impl<'a> Planned<'a> {
     }
 }
 
-/// A check with what it came to.
+/// A check together with its outcome.
 pub struct Judged<'a> {
-    /// Its place in the job.
+    /// Index into the job's `checks`.
     pub at: usize,
-    /// What it came to.
+    /// The result of the check.
     pub outcome: CheckOutcome,
     check: &'a Check,
     plan: &'a Plan,
-    /// Of each test, rows that break the check.
+    /// Number of violating rows for each test of the check.
     broken: Vec<u64>,
-    /// Ids that several rows have.
+    /// Row IDs that occur more than once.
     repeated: Vec<String>,
 }
 
@@ -361,12 +366,13 @@ fn request(label: String, (name, params): (&str, Value), view: View) -> FitReque
     FitRequest { label, view, program }
 }
 
-/// Name of a flag: number of the check and of its test, or of the rows that it looks at.
+/// Returns the name of the indicator column for one test of a check, or for all rows in the check's scope if `test` is
+/// `None`.
 fn flag(check: usize, test: Option<usize>) -> String {
     test.map_or_else(|| format!("{check}:"), |test| format!("{check}:{test}"))
 }
 
-/// The rows that a check looks at, and what breaks it.
+/// Returns the indicator columns of a check: one for the rows in its scope, and one per test for the violations.
 fn flags(at: usize, check: &Check, plan: &Plan) -> Vec<Output> {
     let source = |test: &Test| Source::Flag { test: test.clone(), filter: check.filter.clone() };
     let Asks::Rows(tests) = &plan.asks else { return Vec::new() };

@@ -1,6 +1,7 @@
-//! The dataset document: everything that any worker needs to read any canonical shard, and nothing that
-//! depends on the cluster. Rows have one global order (file, row group, row, after the filter); shard `i` is
-//! rows `[i · R, (i + 1) · R)` of it.
+//! The dataset descriptor: everything that a worker needs to read any canonical shard.
+//!
+//! Nothing in it depends on the cluster. Rows have one global order (by file, row group and row, after filtering), and
+//! shard `i` consists of rows `[i * R, (i + 1) * R)` in that order, where `R` is the shard size.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,69 +16,71 @@ use crate::pin::PinnedFile;
 pub use crate::source::{QueryTable, Source, Stated, Surveyed, Unit, View};
 use crate::types::{self, ColumnSpec};
 
-/// Version of the document.
+/// Format version of the dataset descriptor.
 pub const FORMAT: u32 = 1;
-/// Most rows of a shard.
+/// Default maximum number of rows per shard.
 pub const SHARD_ROWS: u32 = 65_536;
-/// Fewest rows of a shard, unless the job says so.
+/// Lower bound of the automatically chosen shard size. A job may set a smaller one.
 pub const SHARD_ROWS_FLOOR: u32 = 1_024;
 /// The message of the error for a dataset without rows.
 pub const NO_ROWS: &str = "prepare gives no rows";
-/// Bytes of numbers that a shard may hold.
+/// Size limit for the numeric values of one shard, in bytes.
 const SHARD_BYTES: u64 = 64 << 20;
 
-/// A prepared dataset, pinned.
+/// A prepared dataset over pinned files.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Dataset {
-    /// Version of the document, [`FORMAT`].
+    /// Format version, [`FORMAT`].
     pub format: u32,
     /// Name of the table in SQL; part of physical row ids.
     pub table: String,
-    /// How the files are read.
+    /// The kind of files that back the dataset.
     pub source: Source,
     /// Files in global order.
     pub files: Vec<PinnedFile>,
     /// Columns of the files.
     pub table_columns: Vec<ColumnSpec>,
-    /// The query; absent: all rows and columns of the table. Unless the query engine runs it, it is row-wise.
+    /// The `prepare` query, or `None` for all rows and columns of the table. It is row-wise unless the distributed
+    /// query engine runs it.
     pub sql: Option<String>,
     /// Views that the query may read, in order.
     #[serde(default)]
     pub views: Vec<View>,
     /// Parameters that the query takes.
     pub params: BTreeMap<String, Param>,
-    /// Time of the job in nanoseconds since 1970, where the query depends on it.
+    /// The job's timestamp in nanoseconds since the Unix epoch, if the query depends on it.
     pub now_ns: Option<i64>,
     /// Prepared columns.
     pub columns: Vec<ColumnSpec>,
     /// Prepared columns that identify a row.
     pub key: Vec<String>,
-    /// Prepared column whose rows of one value stay together. Materialised, each load unit is a shard then: as many whole
-    /// queries as fit [`Dataset::shard_rows`].
+    /// The query ID column for ranking. Rows with the same value stay in one shard. Once the dataset is materialized,
+    /// each load unit is one shard, with as many complete groups as fit in [`Dataset::shard_rows`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub query: Option<String>,
-    /// Rows of a shard.
+    /// Number of rows per shard.
     pub shard_rows: u32,
-    /// True once [`Unit::rows`] counts the rows that the filter keeps.
+    /// Whether [`LoadUnit::rows`] holds the row counts after filtering.
     pub counted: bool,
     /// Load units in global order.
     pub units: Vec<Unit>,
-    /// Fingerprint of the dataset that this one was materialised from.
+    /// Fingerprint of the dataset that this one was materialized from.
     pub origin: Option<String>,
 }
 
-/// What the counts of a filtered dataset decide.
+/// The next step for a filtered dataset once its rows have been counted.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Counted {
-    /// Shards can be read.
+    /// Shards can be read directly from the source files.
     Ready(Dataset),
-    /// The filter keeps less than an eighth of the rows: the rest is written once.
+    /// The filter retains less than an eighth of the rows, so they are materialized first.
     Materialise(Dataset),
 }
 
 impl Dataset {
-    /// Rows of the dataset; before the count of a filtered one, rows before the filter.
+    /// Returns the number of rows. For a filtered dataset that has not been counted yet, this is the number before
+    /// filtering.
     pub fn rows(&self) -> u64 {
         self.units.iter().fold(0, |rows, u| u64::saturating_add(rows, u.rows))
     }
@@ -86,12 +89,12 @@ impl Dataset {
         self.units.iter().fold(0, |rows, u| u64::saturating_add(rows, u.source_rows))
     }
 
-    /// Whether shards are load units, of unequal rows.
+    /// Returns whether each load unit is one shard, in which case shard sizes vary.
     fn is_grouped(&self) -> bool {
         self.query.is_some() && self.source == Source::Sink
     }
 
-    /// Rows of some shards in the global order, as far as there are such.
+    /// Returns the global row range of `shards`, clamped to the end of the dataset.
     pub(crate) fn rows_of(&self, shards: Range<u32>) -> Range<u64> {
         if !self.is_grouped() {
             let (size, rows) = (u64::from(self.shard_rows), self.rows());
@@ -101,7 +104,7 @@ impl Dataset {
         before(shards.start)..before(shards.end)
     }
 
-    /// Rows of a shard that is there; `first` is the number of its first row.
+    /// Returns the number of rows in `shard`, whose first row has the global index `first`.
     pub(crate) fn rows_at(&self, shard: u32, first: u64) -> u64 {
         match self.is_grouped() {
             true => self.units.get(shard as usize).map_or(0, |unit| unit.rows),
@@ -109,13 +112,13 @@ impl Dataset {
         }
     }
 
-    /// Most rows of a shard.
+    /// Returns an upper bound on the number of rows in a shard.
     pub(crate) fn most_rows(&self) -> u64 {
         let longest = self.units.iter().filter(|_| self.is_grouped()).map(|unit| unit.rows).max();
         longest.unwrap_or(0).max(u64::from(self.shard_rows))
     }
 
-    /// Number of shards.
+    /// Returns the number of shards.
     pub fn shards(&self) -> u32 {
         if self.is_grouped() {
             return self.units();
@@ -123,13 +126,15 @@ impl Dataset {
         u32::try_from(self.rows().div_ceil(u64::from(self.shard_rows))).unwrap_or(u32::MAX)
     }
 
-    /// Number of load units.
+    /// Returns the number of load units.
     pub fn units(&self) -> u32 {
         self.units.len() as u32
     }
 
-    /// The first shard that starts in each load unit, ascending, units in which none starts left out: where
-    /// leases are cut so that each unit is read by one worker.
+    /// Returns the first shard that starts in each load unit, in ascending order, skipping units in which no shard
+    /// starts.
+    ///
+    /// Leases are split at these boundaries so that each unit is read by one worker.
     pub fn boundaries(&self) -> Vec<u32> {
         if self.is_grouped() {
             return (0..self.units()).collect();
@@ -147,8 +152,8 @@ impl Dataset {
         found
     }
 
-    /// Where the rows of a shard come from, for people: `rows 65536..131072 of FILE`, with a filter or a
-    /// shard over several files as far as units tell.
+    /// Describes the source rows of a shard for messages, such as `rows 65536..131072 of FILE`. With a filter, only the
+    /// enclosing row groups are known.
     pub fn place(&self, shard: u32) -> String {
         let Range { start, end } = self.rows_of(shard..shard.saturating_add(1));
         let mut first = 0;
@@ -163,29 +168,30 @@ impl Dataset {
         places.join(" and ")
     }
 
-    /// Where a load unit is, for people.
+    /// Describes the source rows of a load unit for messages.
     pub fn place_of_unit(&self, unit: u32) -> Option<String> {
         let unit = self.units.get(unit as usize)?;
         Some(self.unit_place(unit, 0..unit.rows))
     }
 
-    /// Rows of a unit, counted in the unit after the filter.
+    /// Describes a range of a unit's rows. `rows` is relative to the unit, after filtering.
     fn unit_place(&self, unit: &Unit, rows: Range<u64>) -> String {
-        let file = self.files.get(unit.file as usize).map_or("a file that is not listed", |file| file.path.as_str());
+        let file = self.files.get(unit.file as usize).map_or("an unknown file", |file| file.path.as_str());
         match unit.rows == unit.source_rows {
             true => format!("rows {}..{} of {file}", unit.first_row + rows.start, unit.first_row + rows.end),
-            // What the filter dropped is not known here: the row group is.
+            // The positions of the filtered rows are unknown, so report the whole row group.
             false => format!("rows between {} and {} of {file}", unit.first_row, unit.first_row + unit.source_rows),
         }
     }
 
-    /// Prepared columns as an Arrow schema.
+    /// Returns the prepared columns as an Arrow schema.
     pub fn schema(&self) -> SchemaRef {
         types::schema(&self.columns)
     }
 
-    /// SHA-256 in hexadecimal of what the rows depend on: pinned files, query, parameters, time where it is used,
-    /// key, query column and shard size. A materialised dataset has the fingerprint of its origin.
+    /// Returns the hexadecimal SHA-256 of everything that the rows depend on: the pinned files, query, parameters,
+    /// timestamp (if used), key, query ID column and shard size. A materialized dataset has the fingerprint of its
+    /// origin.
     pub fn fingerprint(&self) -> String {
         if let Some(origin) = &self.origin {
             return origin.clone();
@@ -193,7 +199,7 @@ impl Dataset {
         let unfiltered: Vec<_> = self.units.iter().map(|u| (u.file, u.group, u.source_rows)).collect();
         let query = (&self.sql, &self.views, &self.params, self.now_ns);
         let shape = (&self.table_columns, &self.columns, &self.key, self.shard_rows);
-        // What a survey found follows from the files.
+        // Exclude the survey results, which are derived from the files.
         let bare = |table: &QueryTable| QueryTable { surveyed: None, ..table.clone() };
         let source = match &self.source {
             Source::Query(tables) => Source::Query(tables.iter().map(bare).collect()),
@@ -204,14 +210,14 @@ impl Dataset {
             None => serde_json::to_vec(&all),
             Some(query) => serde_json::to_vec(&(all, query)),
         };
-        let bytes = bytes.expect("plain data always serialises");
+        let bytes = bytes.expect("plain data always serializes");
         Sha256::digest(bytes).iter().map(|b| format!("{b:02x}")).collect()
     }
 
-    /// Takes the rows that the filter keeps in each load unit, in order.
+    /// Records the number of rows that pass the filter in each load unit, in order.
     ///
     /// # Panics
-    /// If there is not one count for each unit.
+    /// Panics if there is not exactly one count per unit.
     pub fn with_counts(mut self, counts: Vec<u64>) -> Counted {
         assert_eq!(counts.len(), self.units.len(), "one count for each load unit");
         let before = self.source_rows();
@@ -225,8 +231,8 @@ impl Dataset {
         }
     }
 
-    /// An error if the dataset has no rows, or more than shards can be numbered. Rows of a query are not known before it
-    /// has run.
+    /// Returns an error if the dataset is empty or has too many shards. A distributed query always passes, because its
+    /// row count is unknown until it runs.
     pub fn check_rows(&self) -> Result<(), DataError> {
         if matches!(self.source, Source::Query(_)) {
             return Ok(());
@@ -235,7 +241,7 @@ impl Dataset {
         if self.rows() == 0 {
             let before = self.source_rows();
             let hint = match before {
-                0 if self.origin.is_some() => "look at the conditions and joins of the query".to_owned(),
+                0 if self.origin.is_some() => "check the filters and joins of the query".to_owned(),
                 0 => format!("table `{}` has no rows", self.table),
                 n => format!("the filter drops all {n} rows of table `{}`", self.table),
             };
@@ -244,7 +250,7 @@ impl Dataset {
         self.check_shards()
     }
 
-    /// An error if there are more shards than can be numbered; there may be none.
+    /// Returns an error if the number of shards exceeds `u32::MAX`. An empty dataset is accepted.
     pub fn check_shards(&self) -> Result<(), DataError> {
         if self.rows().div_ceil(u64::from(self.shard_rows)) > u64::from(u32::MAX) {
             return Err(JobError::at("shard_rows", "the dataset would have more than 2^32 shards").into());
@@ -252,23 +258,24 @@ impl Dataset {
         Ok(())
     }
 
-    /// Checks what an index or version could break before the document is used.
+    /// Validates the format version, shard size and load units before the descriptor is used.
     pub(crate) fn validate(&self) -> Result<(), DataError> {
         let broken = |message: &str| Err(DataError::internal("dataset document", message));
         if self.format != FORMAT {
             return broken("unknown format version");
         }
         if self.shard_rows == 0 {
-            return broken("shards have no rows");
+            return broken("the shard size is zero");
         }
         if self.units.iter().any(|u| u.file as usize >= self.files.len() || u.rows > u.source_rows) {
-            return broken("a load unit does not fit its files");
+            return broken("a load unit has an invalid file index or row count");
         }
         Ok(())
     }
 }
 
-/// Rows of a shard for prepared columns: 65,536, halved until the numbers of a shard fit 64 MiB, at least 1,024.
+/// Returns the default shard size for `schema`: 65,536 rows, halved until the numeric values fit in 64 MiB, but at
+/// least 1,024.
 pub fn shard_rows(schema: &SchemaRef) -> u32 {
     let numeric = schema.fields().iter().map(|f| types::numbers(f.data_type())).sum::<u64>();
     let mut rows = SHARD_ROWS;

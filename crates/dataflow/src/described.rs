@@ -1,5 +1,7 @@
-//! What any rows look like, in this process: a profile of every column, and what columns say of one that is to be predicted. Rows
-//! are read once for every 64 columns and never held; the same rows in the same order give the same numbers.
+//! Data profiling in a single process: per-column statistics, and each column's association with a target.
+//!
+//! Rows are streamed instead of held in memory, with one pass for every 64 columns. The same rows in the same order
+//! always give the same statistics.
 
 mod closer;
 
@@ -32,89 +34,91 @@ use crate::stores::Stores;
 use crate::target::{TargetKind, TargetSpec};
 use crate::view::{CompiledView, Output, RowIds, Source, View};
 
-/// Rows that are looked at together.
+/// Number of rows processed as one shard.
 const SHARD_ROWS: usize = 65_536;
-/// Different values up to which a target is one of classes.
+/// Maximum number of distinct values for a target to be treated as class labels.
 const MOST_CLASSES: u64 = 50;
-/// Different values of a column of categories that are held against the target.
+/// Maximum number of categories tracked when measuring a column's association with the target.
 const MOST_VALUES: u64 = 10_000;
-/// Share of a target that a column explains, from which it is likely to know the answer.
+/// A column that explains at least this fraction of the target is reported as likely target leakage.
 const KNOWS: f64 = 0.98;
-/// Share of rows below which a class is rare.
+/// A class with less than this fraction of the rows is reported as rare.
 const RARE: f64 = 0.01;
-/// Shares of missing and of different values that deserve a word.
+/// Fraction of missing values from which a column gets a warning.
 const MOSTLY_MISSING: f64 = 0.95;
+/// Fraction of distinct values from which a column is reported as an identifier.
 const NEARLY_ALL: f64 = 0.97;
 
-/// What is known of some rows.
+/// The profile of a dataset.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Described {
     /// Number of rows.
     pub rows: u64,
-    /// Every column that is a number, a date or a text.
+    /// Statistics of every numeric, date and string column.
     pub columns: Vec<ColumnProfile>,
-    /// What each column says of the target, the most telling first.
+    /// Each column's association with the target, strongest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub target: Vec<Told>,
-    /// Rows that stand there again, where that was asked for.
+    /// Number of duplicate rows, if requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub duplicates: Option<u64>,
-    /// Rows whose other columns stand there with another target, too.
+    /// Number of rows whose other columns also occur with a different target value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<u64>,
-    /// Where the values of numbers, dates and times lie, where that was asked for.
+    /// Histograms of the numeric, date and timestamp columns, if requested.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub histograms: Vec<Histogram>,
-    /// The columns of numbers by the weights of their rows, where there are such.
+    /// Weighted statistics of the numeric columns, if there is a weight column.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub weighted: Vec<Weighted>,
-    /// What deserves a look.
+    /// Likely data quality problems.
     pub warnings: Vec<String>,
 }
 
-/// What a column says of the target.
+/// The association between one column and the target.
 #[derive(Debug, Clone, Serialize)]
 pub struct Told {
     /// The column.
     pub column: String,
-    /// How much of the target it explains, 0 to 1: the share of its variance, or of its entropy between categories and classes.
+    /// Fraction of the target that the column explains, from 0 to 1: explained variance, or explained entropy if both
+    /// are categorical.
     pub share: f64,
-    /// Probability of one that tells as much by chance.
+    /// The p-value of the association.
     pub p: f64,
 }
 
-/// Whose rows are described.
+/// Profiles the prepared rows of a job.
 pub struct Rows<'a> {
-    /// Reads them.
+    /// The local query runner that reads the rows.
     pub local: &'a Local,
-    /// Where they are.
+    /// The object stores that hold the input files.
     pub stores: &'a Stores,
-    /// Says what they are: its prepared rows.
+    /// The job whose prepared rows are profiled.
     pub job: &'a Job,
-    /// The time of the question.
+    /// The query's timestamp, in nanoseconds since the Unix epoch.
     pub now_ns: i64,
 }
 
-/// What is asked beside the profile.
+/// Optional analyses to run in addition to the column statistics.
 #[derive(Debug, Clone, Default)]
 pub struct Asked {
-    /// The column that is to be predicted.
+    /// The target column.
     pub target: Option<String>,
-    /// Whether rows that stand there twice are counted.
+    /// Whether to count duplicate rows.
     pub duplicates: bool,
-    /// Bins of a histogram of each column of numbers, dates or times.
+    /// Number of histogram bins for each numeric, date or timestamp column.
     pub bins: Option<u16>,
-    /// The column that says how much a row counts in means, variances and histograms.
+    /// The sample weight column for means, variances and histograms.
     pub weight: Option<String>,
-    /// The column that says when a row is; absent: the job's.
+    /// The time column. Defaults to the job's time column.
     pub time: Option<String>,
 }
 
 impl Rows<'_> {
-    /// Describes the rows.
+    /// Computes the profile.
     ///
     /// # Errors
-    /// They cannot be read, or the target is not there.
+    /// Returns an error if the rows cannot be read or the target column does not exist.
     pub async fn describe(&self, asked: &Asked) -> Result<Described, DataError> {
         let counted = self.count().await?;
         let (rows, schema) = counted;
@@ -135,7 +139,7 @@ impl Rows<'_> {
             column.data_type = types.get(&column.name).map_or_else(String::new, |ty| ty.name());
         }
         let mut out = Described { rows, warnings: odd(rows, &columns), columns, ..Described::default() };
-        out.warnings.extend(vectors.iter().map(|(name, _)| format!("`{name}` holds vectors, which are not described")));
+        out.warnings.extend(vectors.iter().map(|(name, _)| format!("`{name}` is a vector column and is not profiled")));
         if let Some(target) = &asked.target {
             self.told(target, &typed, &mut out).await?;
         }
@@ -146,7 +150,7 @@ impl Rows<'_> {
         Ok(out)
     }
 
-    /// Number of the rows, and their columns.
+    /// Returns the number of rows and their schema.
     async fn count(&self) -> Result<(u64, SchemaRef), DataError> {
         let mut read = self.local.prepared(self.job, self.now_ns, None).await?;
         let (schema, mut rows) = (Arc::clone(&read.schema), 0);
@@ -156,7 +160,7 @@ impl Rows<'_> {
         Ok((rows, schema))
     }
 
-    /// The result of a program over all rows.
+    /// Runs the distributed algorithm named `program` over all rows in this process and returns its result.
     async fn run(&self, view: &View, program: &str, params: serde_json::Value) -> Result<serde_json::Value, DataError> {
         let failed = |e: sheaf_learn::algorithm::LearnError| DataError::input(program, e.to_string());
         let spec = ProgramSpec { name: program.to_owned(), params, schema: view.schema() };
@@ -175,7 +179,7 @@ impl Rows<'_> {
                 }
             });
             let mut parts = Box::pin(parts.buffered(threads));
-            // As in a cluster: along the tree, whose size does not matter to it.
+            // Merge along the reduction tree, as a cluster does. The result does not depend on the tree's size.
             let mut merger = Merger::new(u32::MAX);
             let mut index = 0;
             while let Some(partial) = parts.next().await {
@@ -193,19 +197,20 @@ impl Rows<'_> {
         }
     }
 
-    /// What the other columns say of the target.
+    /// Measures the association of every other column with the target, and warns about missing labels, rare classes and
+    /// leakage.
     async fn told(&self, target: &str, typed: &[(String, Type)], out: &mut Described) -> Result<(), DataError> {
         let profile = out.columns.iter().find(|column| column.name == target);
         let (Some(profile), Some((_, data_type))) = (profile, typed.iter().find(|(name, _)| name == target)) else {
             let known: Vec<&str> = typed.iter().map(|(name, _)| name.as_str()).collect();
             return Err(DataError::input(
                 "profile",
-                format!("there is no column `{target}` to be predicted; there are {}", known.join(", ")),
+                format!("target column `{target}` not found; available columns: {}", known.join(", ")),
             ));
         };
         if profile.missing > 0 {
             out.warnings
-                .push(format!("`{target}` has no value in {} of {} rows: leave them out to learn it", profile.missing, out.rows));
+                .push(format!("`{target}` is missing in {} of {} rows; filter them out before training", profile.missing, out.rows));
         }
         let known = out.rows - profile.missing;
         if known == 0 {
@@ -215,13 +220,13 @@ impl Rows<'_> {
         for met in profile.top.iter().filter(|_| classes.is_some() && profile.distinct < 10) {
             let share = met.rows as f64 / known as f64;
             if share < RARE {
-                out.warnings.push(format!("`{target}` is rarely {}: {} rows of {known}", shown(&met.value), met.rows));
+                out.warnings.push(format!("`{target}` has the rare class {}: {} of {known} rows", shown(&met.value), met.rows));
             }
         }
         let kind = classes.map_or(TargetKind::Number, |values| TargetKind::Multiclass { values });
         if *data_type == Type::Text && kind == TargetKind::Number {
             out.warnings.push(format!(
-                "`{target}` is text of {} different values: too many to hold columns against them",
+                "`{target}` is a string column with {} distinct values, too many to measure its association with other columns",
                 profile.distinct
             ));
             return Ok(());
@@ -235,7 +240,7 @@ impl Rows<'_> {
         };
         let outputs = typed.iter().filter_map(output).collect();
         let spec = TargetSpec { column: target.to_owned(), data_type: *data_type, kind };
-        // Ids of a column leave out the rows in which it has no value.
+        // Row IDs derived from the target exclude the rows where it is missing.
         let row_ids = if profile.missing > 0 { RowIds::OfColumns(vec![target.to_owned()]) } else { RowIds::Without };
         let view = View { outputs, target: Some(spec), row_ids, ..View::of(typed.to_vec()) };
         let found = self.run(&view, "relations", json!({"limit": MOST_VALUES})).await?;
@@ -249,12 +254,12 @@ impl Rows<'_> {
         for told in out.target.iter().filter(|told| told.share >= KNOWS) {
             let share = format::percent(told.share);
             out.warnings
-                .push(format!("`{}` alone explains {share} of `{target}`: is it known before the answer is?", told.column));
+                .push(format!("`{}` alone explains {share} of `{target}`: possible target leakage", told.column));
         }
         Ok(())
     }
 
-    /// Counts rows that stand there again, and those that stand there with another target.
+    /// Counts duplicate rows, and rows that differ only in the target.
     async fn again(&self, target: Option<&str>, schema: &Schema, out: &mut Described) -> Result<(), DataError> {
         let others: Vec<usize> =
             (0..schema.fields().len()).filter(|at| Some(schema.field(*at).name().as_str()) != target).collect();
@@ -276,12 +281,12 @@ impl Rows<'_> {
         }
         out.duplicates = Some(duplicates);
         if duplicates > 0 {
-            out.warnings.push(format!("{duplicates} rows stand there again: train and test may share them"));
+            out.warnings.push(format!("{duplicates} duplicate rows: the train and test splits may share them"));
         }
         if let Some(target) = target {
             out.conflicts = Some(conflicts);
             if conflicts > 0 {
-                out.warnings.push(format!("{conflicts} rows are equal but for `{target}`: nothing can tell them apart"));
+                out.warnings.push(format!("{conflicts} rows have conflicting labels: they are identical except for `{target}`"));
             }
         }
         Ok(())
@@ -294,7 +299,7 @@ fn hashes(batch: &RecordBatch, columns: &[usize]) -> Result<Vec<u128>, DataError
     Ok((0..batch.num_rows()).map(|row| values.hash(&mut hasher, row)).collect())
 }
 
-/// The values of a target as its classes: numbers ascending, texts bytewise.
+/// Returns the target's values as class labels, with numbers in ascending order and strings in byte order.
 fn classes(profile: &ColumnProfile, ty: Type) -> Option<Vec<String>> {
     let whole = |x: f64| x.fract() == 0.0;
     let text = |value: &Met| match value {
@@ -315,7 +320,7 @@ fn shown(value: &Met) -> String {
     }
 }
 
-/// Columns that are likely of no use, or a slip.
+/// Returns warnings for columns that are constant, mostly missing, identifiers, or contain infinite values.
 fn odd(rows: u64, columns: &[ColumnProfile]) -> Vec<String> {
     let mut out = Vec::new();
     for column in columns.iter().filter(|_| rows > 1) {
@@ -323,11 +328,11 @@ fn odd(rows: u64, columns: &[ColumnProfile]) -> Vec<String> {
         let missing = column.missing as f64 / rows as f64;
         let can_name = matches!(column.data_type.as_str(), "utf8") || column.data_type.contains("int");
         if column.distinct <= 1 && column.missing == 0 {
-            out.push(format!("`{name}` is the same in all rows"));
+            out.push(format!("`{name}` is constant"));
         } else if missing >= MOSTLY_MISSING {
-            out.push(format!("`{name}` has no value in {} of the rows", format::percent(missing)));
+            out.push(format!("`{name}` is missing in {} of the rows", format::percent(missing)));
         } else if can_name && values > 20 && column.distinct as f64 >= NEARLY_ALL * values as f64 {
-            out.push(format!("`{name}` differs from row to row: an identifier is no feature"));
+            out.push(format!("`{name}` is distinct in almost every row: it looks like an identifier, not a feature"));
         }
         if let Some(numbers) = column.numbers.as_ref().filter(|numbers| numbers.infinite > 0) {
             out.push(format!("`{name}` is infinite in {} rows", numbers.infinite));
@@ -336,14 +341,14 @@ fn odd(rows: u64, columns: &[ColumnProfile]) -> Vec<String> {
     out
 }
 
-/// Percentages as messages have them.
+/// Number formatting for messages.
 mod format {
     pub(super) fn percent(share: f64) -> String {
         format!("{:.1} %", 100.0 * share)
     }
 }
 
-/// What a shard contributes to a step.
+/// Computes one shard's partial result for a step.
 fn partial(
     program: &dyn Program,
     message: &[u8],
@@ -356,7 +361,7 @@ fn partial(
     Ok(step.partial(&encoded, &mut program.local()))
 }
 
-/// The rows in shards of one size.
+/// Regroups a stream of batches into shards of `SHARD_ROWS` rows.
 fn shards(rows: crate::query::Rows, schema: SchemaRef) -> impl futures::Stream<Item = Result<PreparedShard, DataError>> {
     struct Cut {
         rows: crate::query::Rows,
@@ -390,7 +395,7 @@ fn shards(rows: crate::query::Rows, schema: SchemaRef) -> impl futures::Stream<I
     })
 }
 
-/// A job whose prepared rows are those of one query over some tables.
+/// Returns a minimal job whose prepared rows are the result of `prepare` over `tables`.
 pub fn job_of(
     tables: Vec<sheaf_job::Table>,
     prepare: Option<String>,

@@ -6,14 +6,14 @@ use sheaf_learn::shard::Schema;
 use crate::features::{FittedStep, Op, Type};
 use crate::target::TargetSpec;
 
-/// A fitted pipeline: prepared rows in, features out.
+/// A fitted pipeline that transforms prepared rows into features.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Pipeline {
-    /// Steps with what was learnt for them, as far as a feature needs it.
+    /// The fitted steps, pruned to the operations that some feature needs.
     pub steps: Vec<FittedStep>,
-    /// The features that come out; trailing affine steps are their shift and scale.
+    /// The output features. Trailing affine steps are folded into their shift and scale.
     pub schema: Schema,
-    /// What is learnt, if anything.
+    /// The target, if there is one.
     pub target: Option<TargetSpec>,
     /// Prepared columns that the features need: name and type.
     pub inputs: Vec<(String, String)>,
@@ -22,7 +22,7 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    /// The same without what only rows need that train on it: what a model keeps.
+    /// Drops the cross-fitting tables, which only training rows need. This is the form stored in a model.
     #[must_use]
     pub fn for_scoring(mut self) -> Self {
         for op in self.steps.iter_mut().flat_map(|step| &mut step.ops) {
@@ -33,7 +33,7 @@ impl Pipeline {
         self
     }
 
-    /// [`Pipeline::inputs`] with parsed types. One that does not parse is left out and so refused when
+    /// Returns [`Self::inputs`] with parsed types. An input with an unknown type is omitted, which causes an error when
     /// the view is compiled.
     pub(crate) fn typed_inputs(&self) -> Vec<(String, Type)> {
         self.inputs.iter().filter_map(|(name, ty)| Some((name.clone(), Type::parse(ty)?))).collect()

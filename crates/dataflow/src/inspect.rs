@@ -1,5 +1,8 @@
-//! A look at a table as jobs would read it: its columns, files and sizes, and its first rows. Nothing is planned and
-//! no cluster is asked; delimited text is read once as a whole, since its types depend on all of it.
+//! Table inspection: the schema, file count, size and first rows of a table, read the same way that a job would read
+//! it.
+//!
+//! It runs in this process and needs no job or cluster. CSV files are read completely once, because their column types
+//! depend on all values.
 
 use datafusion::common::Column;
 use datafusion::execution::SessionStateBuilder;
@@ -18,27 +21,27 @@ use crate::stores::Stores;
 use crate::table::OpenTable;
 use crate::{scan, types};
 
-/// What a table is.
+/// The schema and size of a table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct TableInfo {
-    /// How its files are written.
+    /// The file format.
     pub format: Format,
     /// Number of files.
     pub files: usize,
-    /// Rows of all files.
+    /// The total number of rows.
     pub rows: u64,
-    /// Bytes of all files.
+    /// The total size of the files in bytes.
     pub bytes: u64,
-    /// Row groups of all files; absent for text.
+    /// The total number of Parquet row groups, or `None` if the table is not scanned as Parquet.
     pub row_groups: Option<usize>,
     /// Columns in order.
     pub columns: Vec<ColumnInfo>,
-    /// What was probably meant otherwise.
+    /// Warnings about data that may have been read differently than the user intended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
 
-/// What a column is.
+/// The name, type and null count of a column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ColumnInfo {
     /// Its name.
@@ -46,7 +49,7 @@ pub struct ColumnInfo {
     /// Name of its type.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Nulls, where the files tell.
+    /// The number of nulls, if it is known.
     pub nulls: Option<u64>,
     /// False for types that no query can read.
     pub readable: bool,
@@ -55,13 +58,13 @@ pub struct ColumnInfo {
 /// The first rows of a table.
 #[derive(Debug)]
 pub struct Head {
-    /// The rows, in the order of files and of rows in them; columns that no query can read are left out.
+    /// The rows, in file order. Columns of unsupported types are left out.
     pub rows: QueryRows,
-    /// The columns left out.
+    /// The columns that were left out.
     pub unreadable: Vec<ColumnInfo>,
 }
 
-/// Finds and opens the files of a table, and says what it is.
+/// Finds and opens the files of a table, and returns its schema and size.
 pub async fn inspect(stores: &Stores, table: &Table) -> Result<TableInfo, DataError> {
     let open = open_table::open(stores, table).await?;
     let row_groups = matches!(open.source, Source::Parquet).then_some(open.units.len());
@@ -76,7 +79,7 @@ pub async fn inspect(stores: &Stores, table: &Table) -> Result<TableInfo, DataEr
     })
 }
 
-/// The first rows of a table.
+/// Returns the first `rows` rows of a table.
 pub async fn head(stores: &Stores, table: &Table, rows: usize) -> Result<Head, DataError> {
     let open = open_table::open(stores, table).await?;
     let provider = scan::provider(stores, &table.name, &open)?;
@@ -94,7 +97,7 @@ pub async fn head(stores: &Stores, table: &Table, rows: usize) -> Result<Head, D
     Ok(Head { rows: QueryRows { schema, rows, warnings: open.warnings }, unreadable })
 }
 
-/// One part, so that rows come in order; no more rows at once than a few.
+/// Returns a session with one partition, so that rows arrive in order, and with small batches.
 fn session(stores: &Stores) -> SessionContext {
     let state = create_session(stores, 0).state();
     let config = state.config().clone().with_target_partitions(1).with_batch_size(1024);

@@ -1,5 +1,7 @@
-//! Load units: a row group fetched, decoded and turned into prepared rows with their ids. Decoding and
-//! computing run on blocking threads; a unit's batches come through a short channel.
+//! Row group loading: fetches a load unit (one Parquet row group), decodes it, applies the row-wise `prepare` query and
+//! computes row ids.
+//!
+//! Decoding and evaluation run on a blocking thread, which sends batches to the reader through a bounded channel.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
@@ -24,10 +26,10 @@ use crate::sql::{self, TableShape};
 use crate::stores::{Stores, is_remote};
 use crate::{rowid, table, types};
 
-/// Batches that may wait between the decoder and the reader.
+/// The number of batches that are buffered between the decoder and the reader.
 pub(crate) const AHEAD: usize = 2;
 
-/// Prepared rows and their ids.
+/// A batch of prepared rows with their row ids. `ids` is empty if row ids were not requested.
 #[derive(Debug, Clone)]
 pub(crate) struct Piece {
     pub(crate) batch: RecordBatch,
@@ -35,7 +37,7 @@ pub(crate) struct Piece {
 }
 
 impl Piece {
-    /// Rows `start..start + length`.
+    /// Returns the rows `start..start + length`.
     pub(crate) fn slice(self, start: usize, length: usize) -> Self {
         if start == 0 && length == self.rows() {
             return self;
@@ -49,33 +51,34 @@ impl Piece {
     }
 }
 
-/// Where row ids come from.
+/// The source of row ids.
 #[derive(Debug, Clone)]
 enum Ids {
-    /// Hash of these columns of the query's result.
+    /// A hash of these key columns of the query's result.
     Keyed(Vec<usize>),
-    /// Table, path and row number.
+    /// A hash of the table name, the file path and the row number.
     Physical,
-    /// This column of the query's result.
+    /// The ids are stored in this column of the query's result.
     Stored(usize),
-    /// Nobody asks.
+    /// Row ids are not needed.
     Unwanted,
 }
 
-/// The compiled query of a dataset, for some of its columns.
+/// The row-wise `prepare` query of a dataset, compiled for a subset of its columns.
 #[derive(Debug)]
 pub(crate) struct Program {
     query: Rowwise,
     types: Vec<DataType>,
     ids: Ids,
-    /// Columns of the query's result that are given out.
+    /// The indexes of the output columns in the query's result.
     output: Vec<usize>,
-    /// Schema of what is given out.
+    /// The schema of the output.
     pub(crate) schema: SchemaRef,
 }
 
 impl Program {
-    /// Compiles for the named columns in the order of the dataset, all if absent. `ids`: whether row ids are wanted.
+    /// Compiles the query for the named columns, or for all if `columns` is `None`. The output has the column order of
+    /// the dataset. `ids` selects whether row ids are computed.
     pub(crate) async fn compile(
         dataset: &Dataset,
         stores: &Stores,
@@ -106,16 +109,16 @@ impl Program {
         Ok(Self { query, types, ids, output, schema })
     }
 
-    /// True where rows may be dropped.
+    /// Returns whether the query can drop rows.
     pub(crate) fn filters(&self) -> bool {
         self.query.filters()
     }
 
-    /// Computes one batch of the table. `first_row` is the number in its file of the first row.
+    /// Evaluates the query on one batch of the table. `first_row` is the position of the batch's first row in its file.
     pub(crate) fn run(&self, columns: Vec<ArrayRef>, rows: usize, file: &FileOrigin, first_row: u64) -> Result<Piece, DataError> {
         let evaluated = self.query.evaluate(columns, rows).map_err(|e| {
             let last = first_row + rows as u64;
-            DataError::input(&file.location, format!("prepare fails in rows {first_row} to {last}: {}", sql::message(&e)))
+            DataError::input(&file.location, format!("`prepare` failed in rows {first_row} to {last}: {}", sql::message(&e)))
         })?;
         let ids = self.row_ids(&evaluated.batch, &evaluated.kept, file, first_row)?;
         let columns = self.output.iter().map(|i| Arc::clone(evaluated.batch.column(*i))).collect();
@@ -124,7 +127,7 @@ impl Program {
         Ok(Piece { batch, ids })
     }
 
-    /// Columns of the table that it reads.
+    /// Returns the indexes of the table columns that the query reads.
     pub(crate) fn source(&self) -> &[usize] {
         &self.query.source
     }
@@ -142,7 +145,7 @@ impl Program {
     }
 }
 
-/// Names of a file in row ids and messages.
+/// Identifies a file in row ids and error messages.
 #[derive(Debug, Clone)]
 pub(crate) struct FileOrigin {
     pub(crate) table: String,
@@ -157,6 +160,7 @@ impl FileOrigin {
     }
 }
 
+/// Returns the requested column names in the order of the dataset, or an error for an unknown name.
 fn wanted(dataset: &Dataset, columns: Option<&[String]>) -> Result<Vec<String>, DataError> {
     let all = dataset.columns.iter().map(|c| c.name.clone());
     let Some(columns) = columns else { return Ok(all.collect()) };
@@ -183,7 +187,7 @@ fn source_types(dataset: &Dataset) -> Vec<DataType> {
     types
 }
 
-/// Files of the sink hold the prepared columns and, last, the row id.
+/// Returns the identity query for a materialized dataset, whose files hold the prepared columns followed by the row id.
 fn materialised(dataset: &Dataset, names: &[String], ids: bool) -> Result<Rowwise, DataError> {
     let schema = dataset.schema();
     let positions = types::index_by_name(&schema);
@@ -214,16 +218,17 @@ async fn compile_query(dataset: &Dataset, stores: &Stores, names: &[String]) -> 
     Rowwise::compile(&session, &query.plan, Some(names), &path)
 }
 
-/// Opens load units; footers are read once per file.
+/// Fetches the load units of a dataset. The footer of each file is read once.
 #[derive(Debug)]
 pub(crate) struct Loader {
-    /// Its files may be in pages, so they are taken from `files`.
+    /// The dataset. Its file list may be paged, so files are looked up in `files` instead.
     pub(crate) dataset: Arc<Dataset>,
     files: StageDataset,
     stores: Stores,
     /// One cell per file, so that different files can be opened concurrently.
     open: Mutex<BTreeMap<u32, Arc<OnceCell<ParquetFile>>>>,
-    /// Reads what the filter needs and gives no columns; made when rows are counted.
+    /// The query without output columns, which reads only the inputs of the filter. It is compiled when rows are first
+    /// counted.
     counter: OnceCell<Arc<Program>>,
 }
 
@@ -233,9 +238,11 @@ impl Loader {
         Self { dataset: Arc::clone(files.outline()), files, stores, open: Mutex::default(), counter: OnceCell::new() }
     }
 
-    /// Fetches the bytes of some rows of a unit. `wanted` numbers only the rows that the filter keeps.
+    /// Fetches the bytes for a range of rows of a unit. `wanted` counts only the rows that pass the filter.
     pub(crate) async fn fetch(&self, program: &Arc<Program>, unit: Unit, wanted: Range<u64>) -> Result<DecodeJob, DataError> {
         let step = BATCH_ROWS as u64;
+        // With a filter, the whole unit must be decoded to find the wanted rows. Otherwise the range is widened to
+        // whole batches.
         let rows = match program.filters() {
             true => 0..unit.source_rows,
             false => wanted.start / step * step..wanted.end.next_multiple_of(step).min(unit.source_rows),
@@ -253,7 +260,7 @@ impl Loader {
         })
     }
 
-    /// Starts to read all rows of a unit that the filter keeps, however many.
+    /// Starts to read all rows of a unit that pass the filter.
     pub(crate) async fn load_all(&self, program: &Arc<Program>, unit: Unit) -> Result<Batches, DataError> {
         let file = self.file(unit.file).await?;
         let group = file.fetch(unit.group as usize, 0..unit.source_rows, program.source()).await?;
@@ -268,7 +275,7 @@ impl Loader {
         }))
     }
 
-    /// Counts the rows of a unit that the filter keeps.
+    /// Counts the rows of a unit that pass the filter.
     pub(crate) async fn count(&self, unit: Unit) -> Result<u64, DataError> {
         let compile = || async { Program::compile(&self.dataset, &self.stores, Some(&[]), false).await.map(Arc::new) };
         let program = self.counter.get_or_try_init(compile).await?;
@@ -283,7 +290,7 @@ impl Loader {
         Ok(rows)
     }
 
-    /// Bytes of the columns that a program reads of a unit: as they are stored, and decompressed.
+    /// Returns the compressed and the uncompressed size of the columns that a query reads from a unit.
     pub(crate) async fn sizes(&self, program: &Program, unit: &Unit) -> Result<(u64, u64), DataError> {
         Ok(self.file(unit.file).await?.sizes(unit.group as usize, program.source()))
     }
@@ -319,11 +326,11 @@ pub(crate) struct DecodeJob {
     origin: FileOrigin,
     first_row: u64,
     skip: u64,
-    /// Rows wanted after those skipped; absent: all there are.
+    /// The number of rows to return after the skipped ones, or `None` for all.
     take: Option<u64>,
 }
 
-/// The batches of a load unit, as they are decoded. Dropping it stops the work.
+/// The batches of a load unit, in the order in which they are decoded. Dropping it stops the decoder.
 #[derive(Debug)]
 pub(crate) struct Batches {
     pieces: mpsc::Receiver<Result<Piece, DataError>>,
@@ -335,17 +342,17 @@ impl Batches {
         let (sender, pieces) = mpsc::channel(AHEAD);
         tokio::task::spawn_blocking(move || {
             let location = job.origin.location.clone();
-            // A decoder that panics on what a stranger wrote has met a broken file.
+            // The file is untrusted input, so a panic in the decoder is reported as a corrupt file.
             let broken = |_| Err(DataError::input(location, "not a readable Parquet file: decoding failed"));
             if let Err(e) = catch_unwind(AssertUnwindSafe(|| decode(job, &sender))).unwrap_or_else(broken) {
-                // A receiver that is gone wants no error either.
+                // Sending fails only if the receiver was dropped, and then the error is not needed.
                 let _ = sender.blocking_send(Err(e));
             }
         });
         Self { pieces }
     }
 
-    /// The next batch that is not empty.
+    /// Returns the next non-empty batch, or `None` at the end of the unit.
     pub(crate) async fn next(&mut self) -> Result<Option<Piece>, DataError> {
         self.pieces.recv().await.transpose()
     }
@@ -368,6 +375,6 @@ fn decode(mut job: DecodeJob, sender: &mpsc::Sender<Result<Piece, DataError>>) -
     }
     match job.take {
         None | Some(0) => Ok(()),
-        Some(missing) => Err(DataError::internal(&job.origin.location, format!("{missing} rows fewer than were counted"))),
+        Some(missing) => Err(DataError::internal(&job.origin.location, format!("the row group has {missing} fewer rows than were counted"))),
     }
 }

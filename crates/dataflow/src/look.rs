@@ -1,5 +1,6 @@
-//! A look at what a job makes of its data, in this process: prepared columns with their roles, and the feature matrix of
-//! the first prepared rows. A job fits its steps over all training rows; a look takes the first ones. Nothing is written.
+//! Preview of a job's prepared columns and feature matrix, computed in a single process.
+//!
+//! A real run fits its steps on all training rows, whereas a preview uses only the first rows. Nothing is written.
 
 use std::sync::Arc;
 
@@ -29,16 +30,16 @@ use crate::split::SplitRule;
 use crate::stores::Stores;
 use crate::{plan, roles};
 
-/// Rows of a shard of a job that does not say.
+/// Default number of rows per shard.
 const SHARD_ROWS: u32 = 65_536;
 
-/// Why a job cannot be looked at.
+/// An error while previewing a job.
 #[derive(Debug, thiserror::Error)]
 pub enum LookError {
-    /// The job file must be changed: everything that is wrong, each with its place.
+    /// The job file is invalid. Holds every error, each with its path.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     Job(Vec<JobError>),
-    /// Anything else.
+    /// Any other error.
     #[error(transparent)]
     Data(#[from] DataError),
 }
@@ -49,22 +50,22 @@ impl From<FitError> for LookError {
     }
 }
 
-/// A column after a stage.
+/// A column in the output of a job stage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct StageColumn {
-    /// Its name.
+    /// The column name.
     pub name: String,
-    /// Name of its type.
+    /// The name of the column's type.
     #[serde(rename = "type")]
     pub kind: String,
     /// `feature`, `target`, `key`, `segment`, …; several are separated by commas.
     pub role: String,
-    /// How a feature is encoded; empty for other columns and for prepared ones.
+    /// The feature's encoding. Empty for prepared columns and for columns that are not features.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub encoding: String,
 }
 
-/// The columns that `prepare` gives, with their roles. No row is read.
+/// Returns the output columns of `prepare` with their roles, without reading any rows.
 pub async fn prepared_columns(stores: &Stores, job: &Job, now_ns: i64) -> Result<Vec<StageColumn>, LookError> {
     let planned = plan::plan(job, stores, now_ns).await?;
     roles_of(job, &planned.schema)
@@ -85,14 +86,14 @@ fn roles_of(job: &Job, prepared: &Schema) -> Result<Vec<StageColumn>, LookError>
     Ok(prepared.fields().iter().map(column).collect())
 }
 
-/// Over which rows the steps of a look were fitted.
+/// The rows on which the steps of a preview were fitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct FittedOver {
-    /// Prepared rows that were read.
+    /// Number of prepared rows that were read.
     pub rows: u64,
-    /// Those of them that train, which steps are fitted on; absent where no step learns anything.
+    /// Number of training rows among them, or `None` if no step needs fitting.
     pub training_rows: Option<u64>,
-    /// Whether the job has more rows.
+    /// Whether the dataset has more rows than were read.
     pub more: bool,
 }
 
@@ -100,21 +101,22 @@ pub struct FittedOver {
 pub struct FeatureLook {
     /// Columns in order.
     pub columns: Vec<StageColumn>,
-    /// Over which rows steps were fitted.
+    /// The rows on which the steps were fitted.
     pub fitted: FittedOver,
-    /// What deserves attention.
+    /// Warnings for the user.
     pub warnings: Vec<String>,
     matrix: CompiledMatrix,
     shards: Vec<PreparedShard>,
 }
 
 impl FeatureLook {
-    /// Fits the steps of a job over the training rows among the first `most` prepared rows; absent: among all of them.
+    /// Fits the job's steps on the training rows among the first `limit` prepared rows, or among all rows if it is
+    /// `None`.
     pub async fn fit(local: &Local, stores: &Stores, job: &Job, now_ns: i64, most: Option<u64>) -> Result<Self, LookError> {
         let frozen = [("model", job.model.is_some()), ("train.warm_start", job.warm_start().is_some())];
         if let Some((place, _)) = frozen.into_iter().find(|(_, frozen)| *frozen) {
-            let error = JobError::at(place, "the features of this job are those of its model");
-            return Err(LookError::Job(vec![error.hint("look at the job that trained it, or write them: write.features")]));
+            let error = JobError::at(place, "this job reuses the features of an existing model");
+            return Err(LookError::Job(vec![error.hint("preview the job that trained the model, or write the features with write.features")]));
         }
         let read = local.prepared(job, now_ns, most.map(|most| most.saturating_add(1))).await?;
         let mut warnings = read.warnings.clone();
@@ -128,7 +130,7 @@ impl FeatureLook {
             fitting
                 .unencoded()
                 .iter()
-                .map(|column| format!("column `{column}` is left out: it is no number, and no step encodes it")),
+                .map(|column| format!("column `{column}` is left out: it is not numeric, and no step encodes it")),
         );
         let mut training_rows = None;
         while let Some(request) = fitting.request()? {
@@ -144,7 +146,7 @@ impl FeatureLook {
         Ok(Self { columns, fitted, warnings, matrix, shards })
     }
 
-    /// The matrix of the first rows.
+    /// Returns the first `rows` rows of the feature matrix.
     pub fn head(&self, rows: usize) -> Result<QueryRows, LookError> {
         let (mut made, mut left) = (Vec::new(), rows);
         for shard in &self.shards {
@@ -161,7 +163,7 @@ impl FeatureLook {
     }
 }
 
-/// The first `most` rows as one batch, and whether there are more.
+/// Returns the first `limit` rows as one batch, and whether there are more.
 async fn gather(read: QueryRows, most: Option<u64>) -> Result<(RecordBatch, bool), DataError> {
     let schema = Arc::clone(&read.schema);
     let batches: Vec<RecordBatch> = read.rows.try_collect().await?;
@@ -170,7 +172,7 @@ async fn gather(read: QueryRows, most: Option<u64>) -> Result<(RecordBatch, bool
     Ok((batch.slice(0, taken), taken < batch.num_rows()))
 }
 
-/// Cuts the rows as a job would and gives each its id: of the key where the job has one, else of all its values.
+/// Splits the rows into shards. Row IDs are hashes of the key if the job has one, and otherwise of all values.
 fn shards(job: &Job, batch: &RecordBatch) -> Result<Vec<PreparedShard>, DataError> {
     let schema = batch.schema();
     let key: Vec<usize> = job.columns.key.iter().filter_map(|name| schema.index_of(name).ok()).collect();
@@ -190,7 +192,7 @@ fn shards(job: &Job, batch: &RecordBatch) -> Result<Vec<PreparedShard>, DataErro
     Ok(starts.enumerate().map(shard).collect())
 }
 
-/// The result of a request over the rows, and how many of them train.
+/// Runs a fit request over `shards`. Returns its result and the number of training rows.
 fn measure(
     stores: &Stores,
     now_ns: i64,
@@ -206,13 +208,14 @@ fn measure(
     Ok((value, encoded.iter().map(training).sum()))
 }
 
-/// What `write.features` writes: key, target, weight and offset beside the features, and the segment of a job with a split.
+/// Returns the matrix that `write.features` would write: the key, target, weight, offset and features, plus the split
+/// name if the job has a split.
 fn matrix(job: &Job, pipeline: Pipeline, prepared: &Schema) -> Matrix {
     let roles = &job.columns;
     let single = [&roles.target, &roles.weight, &roles.offset].into_iter().flatten();
     let there = |name: &&String| prepared.index_of(name).is_ok();
     let carried = roles.key.iter().chain(single).filter(there).cloned().collect();
-    // Where segments by time or class begin is known when all rows are.
+    // The boundaries of time and stratified splits depend on all rows, so a preview omits them.
     let unknown = |split: &&Split| match split {
         Split::Time(TimeSplit { bounds, .. }) => bounds.is_none(),
         Split::Random { strata: Some(strata), .. } => strata.cuts.is_empty(),
@@ -243,8 +246,8 @@ fn feature(feature: &Feature) -> StageColumn {
     let (kind, encoding) = match &feature.kind {
         FeatureKind::Numeric { shift, scale } if (*shift, *scale) == (0.0, 1.0) => ("float64", "a number".to_owned()),
         FeatureKind::Numeric { shift, scale } => ("float64", format!("(x − {shift}) · {scale}")),
-        FeatureKind::Slots { names } => ("utf8", format!("one-hot, {} slots", names.len())),
-        FeatureKind::Sparse { width } => ("list", format!("hashed into {width} slots")),
+        FeatureKind::Slots { names } => ("utf8", format!("one-hot, {} categories", names.len())),
+        FeatureKind::Sparse { width } => ("list", format!("hashed into {width} buckets")),
         FeatureKind::Words { names } => ("list", format!("{} words", names.len())),
     };
     StageColumn { name: feature.name.clone(), kind: kind.to_owned(), role: "feature".to_owned(), encoding }

@@ -1,6 +1,7 @@
-//! The feature matrix as columns: what a learner sees of every row, beside what identifies the row and its roles. A
-//! number is what the last step left, `(x − shift) · scale`; a category is its name; hashed features are the entries of
-//! their row. A missing value and a category without a slot are null.
+//! Export of the feature matrix as Arrow columns, together with each row's key and role columns.
+//!
+//! Numeric features have their final value, `(x - shift) * scale`. Categorical features are category names, and sparse
+//! features are lists of entries. Missing values and categories without a one-hot index are null.
 
 use std::sync::Arc;
 
@@ -22,24 +23,24 @@ use crate::score::{position, unambiguous};
 use crate::split::SplitRule;
 use crate::view::{CompiledView, View};
 
-/// Name of the column that says the part of the split.
+/// Name of the column that holds each row's data split.
 pub(crate) const SEGMENT: &str = "segment";
-/// What it says of rows between two segments.
+/// Split name of the rows that fall in the gap between two splits.
 const GAP: &str = "gap";
 
-/// Everything that making the matrix needs; it travels to workers.
+/// Specification of the feature matrix, which is serialized and sent to workers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Matrix {
-    /// Features.
+    /// The fitted feature pipeline.
     pub pipeline: Pipeline,
-    /// Prepared columns written before them as they are: key, target, weight.
+    /// Prepared columns that are copied unchanged before the features, such as the key, target and weight.
     pub carried: Vec<String>,
-    /// Where rows stand; absent: no column says so.
+    /// The rule that assigns rows to splits. If `None`, no split column is written.
     pub split: Option<SplitRule>,
 }
 
 impl Matrix {
-    /// Prepared columns that are read, sorted by name.
+    /// Returns the prepared columns that are read, sorted by name.
     pub fn inputs(&self) -> Vec<String> {
         let mut out = View::scoring(&self.pipeline).inputs();
         out.extend(self.carried.iter().cloned());
@@ -50,9 +51,9 @@ impl Matrix {
         out
     }
 
-    /// Ready for shards of these columns.
+    /// Compiles the specification for shards with the schema `prepared`.
     pub fn compile(&self, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledMatrix, FitError> {
-        // Training rows have a form of their own where a step has learnt from the target.
+        // The split is needed because cross-fitted steps encode training rows differently.
         let split = self.split.clone().unwrap_or(SplitRule::None);
         let view = View { split, ..View::scoring(&self.pipeline) }.compile(Arc::clone(&prepared), session)?;
         let (mut fields, mut carried) = (Vec::new(), Vec::new());
@@ -74,7 +75,7 @@ impl Matrix {
     }
 }
 
-/// A [`Matrix`] ready for shards; shared by threads.
+/// A compiled [`FeatureMatrixSpec`], which can be shared between threads.
 pub struct CompiledMatrix {
     view: CompiledView,
     carried: Vec<usize>,
@@ -84,12 +85,12 @@ pub struct CompiledMatrix {
 }
 
 impl CompiledMatrix {
-    /// Columns that come out: those carried, features, `segment`.
+    /// Returns the output schema: the copied columns, the features, and `segment`.
     pub fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
     }
 
-    /// The matrix of a shard, in the order of its rows.
+    /// Computes the feature matrix of a shard, preserving its row order.
     pub fn make(&self, shard: &PreparedShard) -> Result<RecordBatch, FitError> {
         let encoded = self.view.encode_in_order(shard)?;
         let mut columns: Vec<ArrayRef> = self.carried.iter().map(|at| Arc::clone(shard.batch.column(*at))).collect();
@@ -129,12 +130,12 @@ fn field(feature: &Feature) -> Field {
     Field::new(&feature.name, data_type, !feature.kind.is_sparse())
 }
 
-/// An entry of a hashed feature.
+/// Returns the fields of one entry of a hashed feature.
 fn entry() -> Fields {
     Fields::from(vec![Field::new("slot", DataType::UInt32, false), Field::new("value", DataType::Float32, false)])
 }
 
-/// An entry of a feature of words.
+/// Returns the fields of one entry of a bag-of-words feature.
 fn counted() -> Fields {
     Fields::from(vec![Field::new("word", DataType::Utf8, false), Field::new("value", DataType::Float32, false)])
 }
@@ -152,13 +153,13 @@ fn array(feature: &Feature, column: &Column, shard: &EncodedShard) -> Result<Arr
         }
         (kind, Column::Sparse { offsets, entries }) if kind.is_sparse() => sparse(kind, offsets, entries),
         (kind, Column::Packed { offsets, entries }) if kind.is_sparse() => sparse(kind, offsets, entries),
-        _ => Err(FitError::Data(format!("feature `{}` is not encoded as its schema says", feature.name))),
+        _ => Err(FitError::Data(format!("the encoding of feature `{}` does not match its schema", feature.name))),
     }
 }
 
 fn sparse(kind: &FeatureKind, offsets: &[u32], entries: &[impl Entry]) -> Result<ArrayRef, FitError> {
     let made = |source| FitError::Arrow { what: "write sparse features".into(), source };
-    // Rows may be a part of what others hold whole.
+    // The rows may be a slice of a larger shared buffer.
     let own = &entries[offsets.first().map_or(0, |start| *start as usize)..offsets.last().map_or(0, |end| *end as usize)];
     let (slots, fields): (ArrayRef, Fields) = match kind {
         FeatureKind::Words { names } => {
@@ -186,7 +187,7 @@ mod tests {
     use super::*;
     use crate::stores::{StoreOptions, Stores};
 
-    /// A number that is scaled and an id, split by chance.
+    /// Returns a matrix with one numeric feature, an ID column and a random split.
     fn matrix() -> Matrix {
         let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
         let pipeline = Pipeline {

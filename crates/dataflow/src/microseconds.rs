@@ -1,5 +1,7 @@
-//! Times as they are written for others. Spark and Delta know no nanoseconds, which times of text files and of pandas are counted in:
-//! they become microseconds, unless one of them would lose a digit.
+//! Conversion of nanosecond timestamps to microseconds in output files.
+//!
+//! Spark and Delta Lake do not support nanoseconds, the unit of timestamps from text files and pandas. These are
+//! written as microseconds unless a value would lose precision.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,7 +17,8 @@ use crate::reader::Reader;
 
 const NANOSECONDS: i64 = 1_000;
 
-/// The columns that are read and say whether microseconds hold what is written; none if that has no nanoseconds.
+/// Returns the input columns to scan to decide whether microseconds are lossless. The list is empty if the output has
+/// no nanosecond columns, or if one of them is not a copy of an input column.
 pub fn deciding(read: &Schema, written: &Schema) -> Vec<String> {
     let is_fine = |field: &&FieldRef| matches!(field.data_type(), DataType::Timestamp(TimeUnit::Nanosecond, _));
     let fine = || written.fields().iter().filter(is_fine);
@@ -23,7 +26,7 @@ pub fn deciding(read: &Schema, written: &Schema) -> Vec<String> {
     fine().filter(|_| are_copies).map(|field| field.name().clone()).collect()
 }
 
-/// Whether microseconds hold all times of some shards.
+/// Returns whether all timestamps in `shards` are whole microseconds.
 pub async fn suffice(reader: &Reader, shards: Range<u32>) -> Result<bool, DataError> {
     let mut shards = reader.shards(shards);
     while let Some(shard) = shards.try_next().await? {
@@ -35,7 +38,7 @@ pub async fn suffice(reader: &Reader, shards: Range<u32>) -> Result<bool, DataEr
     Ok(true)
 }
 
-/// The same columns with microseconds in place of nanoseconds.
+/// Returns `schema` with nanosecond timestamps replaced by microsecond timestamps.
 pub fn schema(schema: &Schema) -> SchemaRef {
     let coarse = |field: &FieldRef| match field.data_type() {
         DataType::Timestamp(TimeUnit::Nanosecond, zone) => {
@@ -46,7 +49,7 @@ pub fn schema(schema: &Schema) -> SchemaRef {
     Arc::new(Schema::new_with_metadata(schema.fields().iter().map(coarse).collect::<Vec<_>>(), schema.metadata().clone()))
 }
 
-/// The same of rows.
+/// Converts the nanosecond timestamps of a batch to microseconds.
 pub(crate) fn rows(rows: &RecordBatch) -> RecordBatch {
     let coarse = |column: &ArrayRef| match column.as_primitive_opt::<TimestampNanosecondType>() {
         Some(times) => {
@@ -55,5 +58,5 @@ pub(crate) fn rows(rows: &RecordBatch) -> RecordBatch {
         }
         None => Arc::clone(column),
     };
-    RecordBatch::try_new(schema(rows.schema_ref()), rows.columns().iter().map(coarse).collect()).expect("both change alike")
+    RecordBatch::try_new(schema(rows.schema_ref()), rows.columns().iter().map(coarse).collect()).expect("the schema and the columns are converted consistently")
 }

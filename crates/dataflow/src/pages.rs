@@ -1,7 +1,9 @@
-//! Paged file lists. The work document of a table with many files names a [`PageIndex`] instead of listing the files.
+//! Paged file lists. The stage specification of a table with many files refers to a [`PageIndex`] instead of listing
+//! the files.
 //!
-//! The index has the row counts of all row groups, a few bytes each, because they decide where the shards are. The pinned
-//! files take about 200 bytes each. They are in pages, and a worker fetches a page when it first opens one of its files.
+//! The index has the row counts of all row groups, a few bytes each, because they determine the shard boundaries. The
+//! pinned files take about 200 bytes each. They are stored in pages, and a worker fetches a page when it first opens
+//! one of its files.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use crate::error::DataError;
 use crate::pin::{PARALLEL, PinnedFile};
 use crate::source::Unit;
 
-/// A dataset with at most this many files and row groups together stays in its work document.
+/// A dataset with at most this many files and row groups together stays inline in its stage specification.
 const MAX_INLINE_ENTRIES: usize = 512;
 /// The minimum number of files in a page, except in the last one.
 const MIN_PAGE_FILES: usize = 128;
@@ -40,7 +42,8 @@ pub struct PageIndex {
 }
 
 impl PageIndex {
-    /// Returns the index of a dataset, with `pages` still empty, or `None` if the dataset stays in its work document.
+    /// Returns the index of a dataset, with `pages` still empty, or `None` if the dataset stays inline in its stage
+    /// specification.
     pub fn plan(dataset: &Dataset) -> Option<Self> {
         if dataset.files.len() + dataset.units.len() <= MAX_INLINE_ENTRIES {
             return None;

@@ -1,5 +1,7 @@
-//! Fitting as a state machine that its driver feeds with measurements, and what comes of it: a pipeline,
-//! which is data and goes into the model as it is.
+//! Feature pipelines and their fitting.
+//!
+//! [`PipelineFitter`] is a state machine: it issues requests for statistics, and the driver supplies the results. The
+//! fitted [`FeaturePipeline`] is plain data and is stored in the model.
 
 pub(crate) mod measure;
 mod uses;
@@ -25,21 +27,21 @@ use crate::view::{Output, Source, View};
 
 pub use crate::pipeline::uses::ColumnUse;
 
-/// Something to measure over the prepared rows.
+/// A request to compute statistics over the prepared rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FitRequest {
-    /// As progress shows it: `fit impute (median) amount`.
+    /// The label shown in progress output, such as `fit impute (median) amount`.
     pub label: String,
-    /// How rows are encoded for it.
+    /// The encoding of the rows.
     pub view: View,
-    /// What runs over the encoded rows.
+    /// The algorithm to run over the encoded rows.
     pub program: ProgramSpec,
 }
 
-/// What must hold before any step is fitted.
+/// A property of the data that is verified before any step is fitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fact {
-    /// No nulls in the key: the split draws by its hash.
+    /// The key has no nulls, because rows are assigned to splits by its hash.
     Key,
     /// The values of the split column.
     Split,
@@ -49,17 +51,17 @@ pub(crate) enum Fact {
     Numbers,
 }
 
-/// Fitting in progress.
+/// The state of a pipeline that is being fitted.
 #[derive(Debug, Clone)]
 pub struct Fitting {
     pub(crate) inputs: Vec<(String, Type)>,
     pub(crate) split: SplitRule,
-    /// The fold whose rows nothing is learnt from.
+    /// The cross-validation fold that is excluded from fitting.
     pub(crate) held_out: Option<u32>,
     pub(crate) roles: Roles,
     /// Whether the target holds class labels; `None` if neither a learner nor a feature step reads it.
     pub(crate) classifier: Option<bool>,
-    /// Whether these are many classes.
+    /// Whether the target is multiclass.
     pub(crate) multiclass: bool,
     /// Whether the job has a learner, as opposed to feature steps only.
     pub(crate) trains: bool,
@@ -72,8 +74,8 @@ pub struct Fitting {
 }
 
 impl Fitting {
-    /// Validates roles and feature steps against the prepared columns, as a whole: every error found is
-    /// given, each with its place in the job file.
+    /// Validates the roles and feature steps against the prepared columns. Returns all errors, each with its path in
+    /// the job file.
     pub fn new(job: &Job, prepared: &ArrowSchema) -> Result<Fitting, Vec<JobError>> {
         let plan = crate::roles::plan(job, prepared)?;
         let uses = uses::uses(job, prepared, &plan);
@@ -101,7 +103,8 @@ impl Fitting {
         Ok(out)
     }
 
-    /// The same for a model that is tested on a fold, with the target as it was found over all rows.
+    /// Holds out `fold` for cross-validation. Preconditions are skipped, and `target` is the one determined from all
+    /// rows.
     #[must_use]
     pub fn without_fold(mut self, fold: Option<u32>, target: Option<TargetSpec>) -> Self {
         self.facts.clear();
@@ -109,7 +112,7 @@ impl Fitting {
         self
     }
 
-    /// The same with a target of numbers, of which it is asked what must hold.
+    /// Treats the target as numeric, and verifies it accordingly.
     #[must_use]
     pub(crate) fn of_numbers(mut self) -> Self {
         self.classifier = Some(false);
@@ -117,8 +120,8 @@ impl Fitting {
         self
     }
 
-    /// The same without what must hold of key, target, weights and split before steps are fitted, and so without a
-    /// target unless a step learns from it: for a look at some rows, of which it need not hold.
+    /// Skips the preconditions, which need not hold for the sample in a preview. The target is dropped too, unless a
+    /// step is fitted on it.
     #[must_use]
     pub(crate) fn without_facts(mut self) -> Self {
         let reads_target = |step: &PlannedStep| matches!(&step.what, Planned::Learn(learn) if learn.statistic.reads_target());
@@ -131,7 +134,7 @@ impl Fitting {
         self
     }
 
-    /// The next thing to measure; `None` when all is fitted.
+    /// Returns the next request, or `None` once every step is fitted.
     pub fn request(&self) -> Result<Option<FitRequest>, FitError> {
         if let Some(fact) = self.facts.front() {
             return Ok(Some(measure::fact_request(self, *fact)));
@@ -139,7 +142,7 @@ impl Fitting {
         Ok(Wave::next(&self.steps).map(|wave| wave.request(self)))
     }
 
-    /// Takes the result of the last request's program and fits the steps that it was for.
+    /// Consumes the result of the last request, and verifies the precondition or fits the steps that it was for.
     pub fn supply(&mut self, result: Value) -> Result<(), FitError> {
         if let Some(fact) = self.facts.front().copied() {
             if let Some(kind) = measure::judge(self, fact, result)? {
@@ -158,12 +161,13 @@ impl Fitting {
                 }
             }
         } else {
-            return Err(FitError::Data("a result was supplied, but nothing was asked for".into()));
+            return Err(FitError::Data("received a result without a pending request".into()));
         }
         Ok(())
     }
 
-    /// The fitted pipeline. Call it when [`Fitting::request`] gives `None`: what is not fitted is absent.
+    /// Returns the fitted pipeline. Call this only after [`Self::request`] returns `None`; otherwise the pipeline is
+    /// incomplete.
     pub fn pipeline(self) -> Pipeline {
         let names: Vec<String> = self.frame.features().filter(|c| encodes(&c.kind)).map(|c| c.name.clone()).collect();
         let steps = run::needed(&measure::fitted(&self.steps), &self.inputs, names.iter().cloned());
@@ -180,14 +184,14 @@ impl Fitting {
         }
     }
 
-    /// Columns that are left as features and that no step encodes: they are not in the feature matrix. No learner takes
-    /// them, so that there are none where something is trained.
+    /// Returns the non-numeric feature columns that no step encodes, which are left out of the feature matrix. A job
+    /// with a learner has none, because learners reject them.
     pub fn unencoded(&self) -> Vec<String> {
         self.frame.features().filter(|c| !encodes(&c.kind)).map(|c| c.name.clone()).collect()
     }
 
-    /// The features that will come out, as far as they are known before anything is fitted: names and kinds, without
-    /// categories and scales.
+    /// Returns the names and kinds of the output features, as far as they are known before fitting. Categories and
+    /// scales are blank.
     pub fn outline(&self) -> Schema {
         let kind = |kind: &Kind| match kind {
             Kind::Slots => FeatureKind::Slots { names: Vec::new() },
@@ -200,23 +204,23 @@ impl Fitting {
         Schema { features, classes: Vec::new() }
     }
 
-    /// What the learner says against these features: columns that its parameters name and that are none, or of a kind
-    /// that it cannot take. Parameters that are wrong by themselves are found without data.
+    /// Returns an error if the learner rejects these features, because a parameter names an unknown column or a feature
+    /// kind is unsupported. Errors in the parameters alone are detected earlier.
     pub fn refused_by_learner(&self, job: &Job) -> Option<JobError> {
         let train = job.train.as_ref()?;
-        // An earlier model comes with the features that it was fitted on, and is looked at there.
+        // A warm-start model is validated separately, against the features that it was fitted on.
         let own = train.params.iter().filter(|(name, _)| *name != warm_start::NAME);
         let params = Value::Object(own.map(|(name, value)| (name.clone(), value.clone())).collect());
         let spec = ProgramSpec { name: train.algorithm.clone(), params, schema: self.outline() };
         spec.build().err().map(JobError::of_learner)
     }
 
-    /// What works but deserves a look, so far.
+    /// Returns the warnings collected so far.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
 
-    /// Every prepared column with its role, and whether and why it is used.
+    /// Returns every prepared column with its role, and whether and why it is used.
     pub fn roles(&self) -> Vec<ColumnUse> {
         self.uses.clone()
     }
@@ -228,7 +232,8 @@ impl Fitting {
     fn needed_facts(&self) -> VecDeque<Fact> {
         let numeric_target = self.classifier == Some(false);
         let mut out = VecDeque::new();
-        // Rows with nulls in the key would all have one id and stand in one segment. A split column names it itself.
+        // Rows with a null key would all get the same ID and land in the same split. This does not matter with a split
+        // column.
         let drawn = self.split.reads_row_ids();
         out.extend((drawn && !self.roles.key.is_empty()).then_some(Fact::Key));
         out.extend(self.split.column().map(|_| Fact::Split));
@@ -249,18 +254,18 @@ impl Fitting {
     }
 }
 
-/// What can stand in an encoded shard.
+/// Returns whether a column of this kind can be stored in an encoded shard.
 pub(crate) fn encodes(kind: &Kind) -> bool {
     match kind {
-        // Vectors become numbers once it is known how many.
+        // Vectors are expanded into numeric columns once their size is known.
         Kind::Plain(ty) => ty.is_numeric_feature() || *ty == Type::Vector,
         Kind::Slots | Kind::Sparse(_) | Kind::Words => true,
         Kind::Other(_) => false,
     }
 }
 
-/// Warnings that the profile's `moments` over prepared columns give about features as they stand:
-/// integers that floats cannot hold, and numbers that only count the rows.
+/// Returns warnings about input features, based on the profile's moments: integers too large for a float, and columns
+/// that look like row numbers.
 pub fn profile_warnings(pipeline: &Pipeline, profile: &Value) -> Result<Vec<String>, FitError> {
     let inputs: BTreeMap<String, Type> = pipeline.typed_inputs().into_iter().collect();
     measure::profile_warnings(&inputs, profile)

@@ -1,5 +1,7 @@
-//! From a job to a pinned dataset: every file found, pinned and opened, the query planned and held to what is
-//! supported, before any row is read. What is wrong with the job is said here, in a second and not in an hour.
+//! Dataset planning: turns a job into a pinned dataset.
+//!
+//! All files are listed, pinned and opened, and the query is planned and validated, before any row is read. An invalid
+//! job therefore fails immediately instead of partway through a run.
 
 mod general;
 mod libsvm;
@@ -31,53 +33,53 @@ pub use general::General;
 pub use lone::Lone;
 use sheaf_job::{ErrorKind, Format, Job, JobError};
 
-/// What deserves attention where rows are materialised without a key and split: said here where the query engine computes them, and
-/// by whoever counts where a filter keeps so little that the rest is written once.
+/// Warning for a job that splits materialized rows without a key. The planner emits it for distributed queries, and the
+/// counting pass emits it when a selective filter causes materialization.
 pub const MATERIALISED_SPLIT_WARNING: &str =
-    "columns.key: without a key rows are known by their content; a changed value draws their part of the split again";
+    "columns.key: without a key, rows are identified by their content, so changing a value may move a row to another split";
 
-/// A job's data, planned.
+/// The plan for a job's prepared dataset.
 #[derive(Debug, Clone)]
 pub struct Planned {
     /// Prepared columns.
     pub schema: SchemaRef,
-    /// The dataset; rows are those before filters until the needs are met.
+    /// The dataset. Its row counts do not reflect filters until `needs` has been carried out.
     pub dataset: Dataset,
-    /// Rows before filters, as far as they are known: not of a query that is more than row-wise.
+    /// Number of rows before filters. It is 0 (unknown) for a query that is not row-wise.
     pub rows: u64,
-    /// What must happen before shards can be read.
+    /// The pass that must run before shards can be read.
     pub needs: Needs,
-    /// The plan for people.
+    /// A human-readable description of the plan.
     pub explain: String,
-    /// What deserves attention and does not stop the job.
+    /// Warnings for the user.
     pub warnings: Vec<String>,
-    /// The job's time, nanoseconds since 1970.
+    /// The job's timestamp, in nanoseconds since the Unix epoch.
     pub now_ns: i64,
-    /// What the query engine needs, where it computes the rows.
+    /// The query, if the distributed query engine computes the rows.
     pub general: Option<Arc<General>>,
 }
 
 impl Planned {
-    /// Shards that there will be if no row is dropped, as far as that is known.
+    /// Returns the number of shards, assuming that no row is filtered out.
     pub fn shards(&self) -> u32 {
         u32::try_from(self.rows.div_ceil(u64::from(self.dataset.shard_rows))).unwrap_or(u32::MAX)
     }
 }
 
-/// What must happen before the shards of a dataset can be read.
+/// The pass that must run before the shards of a dataset can be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needs {
-    /// Nothing: shards point into the files.
+    /// No pass is needed: shards are read directly from the files.
     Nothing,
-    /// The rows that the filter keeps are counted per load unit ([`crate::reader::Reader::count`], [`Dataset::with_counts`]).
+    /// The rows that pass the filter are counted per load unit (see [`Dataset::with_counts`]).
     Count,
-    /// The rows are written once ([`crate::sink::materialise`]).
+    /// The rows are materialized by the shard writer.
     Materialise,
-    /// The query engine computes the rows and writes them.
+    /// The distributed query engine computes and materializes the rows.
     Query,
 }
 
-/// Plans the data of a job. `now_ns` is the job's time in nanoseconds since 1970.
+/// Plans the dataset of a job. `now_ns` is the job's timestamp in nanoseconds since the Unix epoch.
 #[inline(never)]
 pub fn plan<'a>(job: &'a Job, stores: &'a Stores, now_ns: i64) -> BoxFuture<'a, Result<Planned, DataError>> {
     Box::pin(async move {
@@ -86,6 +88,8 @@ pub fn plan<'a>(job: &'a Job, stores: &'a Stores, now_ns: i64) -> BoxFuture<'a, 
             planned = plan_once(job, stores, now_ns, true).await;
         }
         let has_sql = job.prepare.is_some() || job.tables.iter().any(|table| table.sql.is_some());
+        // If the job's SQL fails to plan, retry with the legacy rules for reading text tables, so that older queries
+        // keep working.
         let (Err(DataError::Job(_)), true, Some(tables)) = (&planned, has_sql, reading::by_first_rules(&job.tables)) else {
             return planned.map_err(|error| without_target(error, job));
         };
@@ -99,7 +103,8 @@ pub fn plan<'a>(job: &'a Job, stores: &'a Stores, now_ns: i64) -> BoxFuture<'a, 
     })
 }
 
-/// The same where `known` is the plan of this job at its time: the tables are pinned anew, and a query over what they were is not planned again.
+/// Replans a job from its earlier plan `previous`. The tables are pinned again, and the query is replanned only if they
+/// changed.
 #[inline(never)]
 pub fn plan_again<'a>(job: &'a Job, stores: &'a Stores, known: Planned) -> BoxFuture<'a, Result<Planned, DataError>> {
     Box::pin(async move {
@@ -113,25 +118,25 @@ pub fn plan_again<'a>(job: &'a Job, stores: &'a Stores, known: Planned) -> BoxFu
     })
 }
 
-/// Whether the learner meets some rows at a time and these stand as they were stored, in several shards: then a batch would hold what
-/// came in together, a day or a class.
+/// Returns whether the rows must be shuffled: a learner trains on mini-batches, and several shards are in storage
+/// order. A batch would otherwise contain rows that were written together, such as one day or one class.
 fn wants_shuffled(job: &Job, planned: &Planned) -> bool {
     let mut learners = job.learners().iter().filter_map(|train| sheaf_learn::registry::learner(&train.algorithm).ok());
     learners.any(|learner| learner.wants_shuffled) && planned.general.is_none() && planned.shards() > 1
 }
 
-/// New rows have no label: a query that asks for it cannot prepare them.
+/// Adds a hint if the missing column is the target, since a query that selects the label cannot prepare unlabeled rows.
 fn without_target(error: DataError, job: &Job) -> DataError {
     let DataError::Job(mut error) = error else { return error };
     if matches!(&error.kind, ErrorKind::UnknownColumn(name) if job.columns.target.as_ref() == Some(name)) {
         let more =
-            "it is `columns.target`: rows without it are scored as prepared rows, by `sheaf predict --input` or `predict.from`";
+            "this column is `columns.target`; to score unlabeled rows, pass them as prepared rows with `sheaf predict --input` or `predict.from`";
         error.hint = Some(error.hint.map_or_else(|| more.to_owned(), |hint| format!("{hint}; {more}")));
     }
     DataError::Job(error)
 }
 
-/// A job's query, and what it may read.
+/// A job's query and the opened tables that it may read.
 struct Read {
     query: JobQuery,
     open: Vec<(String, OpenTable)>,
@@ -146,7 +151,7 @@ impl Read {
     async fn open_for(job: &Job, query: JobQuery, stores: &Stores, now_ns: i64) -> Result<Self, DataError> {
         for (i, table) in job.tables.iter().enumerate() {
             if !table.again && job.tables[..i].iter().any(|t| t.name == table.name) {
-                return Err(JobError::at(format!("tables.{}", table.name), "the table name stands twice").into());
+                return Err(JobError::at(format!("tables.{}", table.name), "duplicate table name").into());
             }
         }
         let removed = removed_columns::find_names(job);
@@ -159,7 +164,7 @@ impl Read {
         Ok(Self { query, open })
     }
 
-    /// Sets the query to the job's own, adapted to the open tables if the job scores rows.
+    /// Resets the query to the job's own, and adapts it to the open tables if the job scores rows.
     async fn adapt(&mut self, job: &Job, session: &SessionContext, now_ns: i64) -> Result<Adaptation, JobError> {
         let shapes: Vec<_> = self.open.iter().map(|(name, table)| shape(name, table)).collect();
         let formats: Vec<Format> = self.open.iter().map(|(_, table)| table.format).collect();
@@ -168,7 +173,7 @@ impl Read {
     }
 }
 
-/// `shuffled`: the query engine writes the rows, in the order of what they hold.
+/// Plans the dataset. If `shuffled` is set, the distributed query engine materializes the rows in content-hash order.
 async fn plan_once(job: &Job, stores: &Stores, now_ns: i64, shuffled: bool) -> Result<Planned, DataError> {
     let session = create_session(stores, now_ns);
     let mut input = Read::open(job, stores, now_ns).await?;
@@ -190,7 +195,7 @@ async fn plan_once(job: &Job, stores: &Stores, now_ns: i64, shuffled: bool) -> R
     let views: Vec<View> = sql::reached(&texts, &text).into_iter().map(reached).collect();
     let is_for_engine = |read: &String| open.iter().any(|(name, table)| name == read && table.needs_engine());
     let read = match &query.shape {
-        // Rows of a query must come to stand side by side: workers exchange them.
+        // Ranking groups must be contiguous, which requires a shuffle, so they also need the distributed query engine.
         QueryShape::RowWise { table, .. } if job.columns.query.is_none() && !shuffled && !is_for_engine(table) => Some(table),
         _ => None,
     };
@@ -211,7 +216,7 @@ async fn plan_once(job: &Job, stores: &Stores, now_ns: i64, shuffled: bool) -> R
     let compiled = compile(&session, &query, &table, &path)?;
     check_key(job, &compiled.schema)?;
     let dataset = document(job, &query, &compiled, (read, table), (text, views), now_ns)?;
-    // The query engine has taken all that is not plain Parquet.
+    // Only plain Parquet gets here. Other formats go through the distributed query engine.
     let needs = if query.filtered() { Needs::Count } else { Needs::Nothing };
     dataset.check_rows()?;
     let explain = explain(&dataset, &session, &query, &compiled, needs);
@@ -220,13 +225,13 @@ async fn plan_once(job: &Job, stores: &Stores, now_ns: i64, shuffled: bool) -> R
     Ok(Planned { schema: Arc::clone(&compiled.schema), dataset, rows, needs, explain, warnings, now_ns, general: None })
 }
 
-/// The tables that checks may read.
+/// Returns the names of the tables that checks may read.
 fn checked(job: &Job) -> Vec<String> {
     let names = job.tables.iter().map(|table| table.name.clone());
     names.filter(|name| job.checks.iter().any(|check| checks::may_read(check, name))).collect()
 }
 
-/// What deserves attention in the tables that a query reads.
+/// Returns the warnings of the tables that a query reads.
 fn of_tables(open: &[(String, OpenTable)], query: &Query) -> Vec<String> {
     open.iter().filter(|(name, _)| query.tables.contains(name)).flat_map(|(_, table)| table.warnings.clone()).collect()
 }
@@ -236,7 +241,7 @@ fn shape(name: &str, table: &OpenTable) -> TableShape {
 }
 
 fn compile(session: &SessionContext, query: &Query, table: &OpenTable, path: &str) -> Result<Rowwise, DataError> {
-    // Opaque columns have the type null while planning; a query that gives one as it is says so first.
+    // Columns of unsupported types are planned as null-typed. If the query selects one directly, report that first.
     let opaque = |name: &str| table.columns.iter().position(|c| c.name == name && types::parse(&c.kind).is_none());
     let fields = query.plan.schema().fields();
     let given: Vec<_> = fields.iter().filter(|f| f.data_type().is_null()).filter_map(|f| opaque(f.name())).collect();
@@ -244,7 +249,7 @@ fn compile(session: &SessionContext, query: &Query, table: &OpenTable, path: &st
     let compiled = Rowwise::compile(session, &query.plan, None, path)?;
     table::check_readable(&table.columns, &compiled.source, path)?;
     if compiled.schema.fields().is_empty() {
-        return Err(JobError::at(path, "the query gives no columns").into());
+        return Err(JobError::at(path, "the query returns no columns").into());
     }
     Ok(compiled)
 }
@@ -296,7 +301,7 @@ fn specs(schema: &SchemaRef) -> Vec<ColumnSpec> {
 
 fn shard_rows(job: &Job, schema: &SchemaRef) -> Result<u32, JobError> {
     match job.shard_rows {
-        Some(0) => Err(JobError::at("shard_rows", "a shard has at least one row")),
+        Some(0) => Err(JobError::at("shard_rows", "a shard must have at least one row")),
         Some(rows) => Ok(rows),
         None => Ok(dataset::shard_rows(schema)),
     }
@@ -306,12 +311,12 @@ fn explain(dataset: &Dataset, session: &SessionContext, query: &Query, compiled:
     let bytes: u64 = dataset.files.iter().map(|f| f.size).sum();
     let (files, units) = (dataset.files.len(), dataset.units.len());
     let how = match needs {
-        Needs::Nothing => "pass-through: shards point into the files",
+        Needs::Nothing => "pass-through: shards are read directly from the files",
         Needs::Count => "pass-through with a filter: a counting pass comes first",
-        Needs::Materialise | Needs::Query => "materialised: the rows are written once in canonical order",
+        Needs::Materialise | Needs::Query => "materialized: the rows are written once in canonical order",
     };
     let reads: Vec<_> = compiled.source.iter().map(|i| dataset.table_columns[*i].name.as_str()).collect();
-    // The plan was optimised once already; if that fails now, the one as written says as much.
+    // The plan has been optimized successfully before. If that fails now, show the unoptimized plan.
     let plan = session.state().optimize(&query.plan).unwrap_or_else(|_| query.plan.clone());
     format!(
         "table {}: {files} files, {units} load units, {} rows, {bytes} bytes\n{how}\nreads {} of {} columns: {}\nshards of {} rows\n{}",

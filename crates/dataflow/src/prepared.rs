@@ -1,9 +1,9 @@
-//! One canonical shard of prepared rows: what the reader hands over and views encode.
+//! A canonical shard of prepared rows, which is the output of the reader and the input of encoding.
 
 use arrow::record_batch::RecordBatch;
 
-/// Rows `[index · R, (index + 1) · R)` of the prepared dataset in canonical order; with a query column as many whole queries as
-/// fit `R` rows.
+/// Rows `[index * R, (index + 1) * R)` of the prepared dataset in canonical order, where `R` is the shard size. With a
+/// query ID column, a shard holds as many complete ranking groups as fit in `R` rows.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PreparedShard {
     /// Index of the shard in the dataset.

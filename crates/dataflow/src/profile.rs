@@ -1,5 +1,8 @@
-//! What is described of a job's prepared rows: numbers always; where a model is trained also dates, times, and texts that
-//! it learns or learns from. What identifies rows is left out: it says nothing of others, and may be long.
+//! Training data profile: selects the prepared columns whose statistics are computed.
+//!
+//! Numeric columns are always profiled. A job that trains a model also profiles dates, timestamps, and string columns
+//! that are the target or potential features. String identifiers are skipped, because they can be long and their
+//! distribution is not informative.
 
 use std::collections::BTreeSet;
 
@@ -18,9 +21,10 @@ use crate::roles::plan;
 use crate::split::SplitRule;
 use crate::view::{Output, Source, Test, View};
 
-/// The profile of prepared columns; `rows` of the dataset. Without training `moments` of numeric columns are all.
+/// Returns the request that profiles a dataset of `rows` rows. A job without training computes only the moments of
+/// numeric columns.
 pub fn request(job: &Job, prepared: &ArrowSchema, rows: u64) -> FitRequest {
-    // What is wrong with roles was said when the job was accepted.
+    // Role errors were already reported when the job was submitted.
     let frame = roles::frame(job, prepared, &mut Vec::new());
     let trains = job.train.is_some();
     let fitted = fitted_as_text(job, prepared);
@@ -39,7 +43,7 @@ pub fn request(job: &Job, prepared: &ArrowSchema, rows: u64) -> FitRequest {
     };
     let outputs = frame.cols.iter().filter_map(|column| Some(Output { name: column.name.clone(), source: source(column)? }));
     let mut outputs: Vec<Output> = outputs.collect();
-    // The rows of each segment are counted from a column, so a transform job without numeric columns gets a constant one.
+    // The rows of each split are counted from a column, so a transform job without numeric columns gets a constant one.
     if outputs.is_empty() && !trains {
         outputs.push(Output { name: String::new(), source: Source::Flag { test: Test::Row, filter: None } });
     }
@@ -52,13 +56,14 @@ pub fn request(job: &Job, prepared: &ArrowSchema, rows: u64) -> FitRequest {
     FitRequest { label: "profile".into(), view, program }
 }
 
-/// The training rows that are described, of so many. A model that says how it is to be watched keeps their spread more finely.
+/// Returns the sampling parameters for profiling a dataset of `rows` rows. A job with a `monitor` section gets finer
+/// bins.
 pub fn draw(job: &Job, rows: u64) -> Draw {
     Draw { seed: job.seed, rows, edges: if job.monitor.is_some() { 1000 } else { 100 } }
 }
 
-/// Columns whose texts are read anyway when their categories are fitted. None where the steps are those of an earlier model,
-/// which need not fit the columns before them.
+/// Returns the columns whose full strings are read anyway to fit their categories. The set is empty if the steps come
+/// from an earlier model and cannot be planned against these columns.
 fn fitted_as_text(job: &Job, prepared: &ArrowSchema) -> BTreeSet<String> {
     let steps = plan(job, prepared).map(|plan| plan.steps).unwrap_or_default();
     let columns = |what| match what {

@@ -1,5 +1,7 @@
-//! Rows of a query: found by the hash of the query column, kept side by side in materialised order, and never cut apart
-//! where a shard ends.
+//! Ranking groups (queries) for learning to rank.
+//!
+//! A group is identified by the hash of the query ID column. Its rows are contiguous in the materialized order and
+//! never span shards.
 
 use arrow::array::{Array, ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, SchemaRef};
@@ -14,12 +16,12 @@ use crate::features::kinds::type_name;
 use crate::features::render::each_text;
 use crate::rowid::RowValues;
 
-/// Most rows of a query, as in LightGBM: gradients look at pairs of them.
+/// Maximum number of rows in a group, as in LightGBM. Gradients are computed over pairs of rows.
 pub const MOST_ROWS: usize = 10_000;
 
 const PATH: &str = "columns.query";
 
-/// Checks the job's query column, if it has one: it is there, and is text or whole numbers.
+/// Checks that the job's query ID column, if any, exists and has a string or integer type.
 pub(crate) fn check_column(job: &Job, schema: &SchemaRef) -> Result<(), JobError> {
     let Some(query) = &job.columns.query else { return Ok(()) };
     let Ok(field) = schema.field_with_name(query) else {
@@ -31,19 +33,19 @@ pub(crate) fn check_column(job: &Job, schema: &SchemaRef) -> Result<(), JobError
         DataType::Utf8 => Ok(()),
         integer if integer.is_integer() => Ok(()),
         other => {
-            let message = format!("column `{query}` is {}; a query is text or a whole number", type_name(other));
+            let message = format!("column `{query}` is {}; a query ID must be a string or an integer", type_name(other));
             Err(JobError::at(PATH, message).hint("cast it in `prepare`"))
         }
     }
 }
 
-/// The query of each row, as the hash of the column's value.
+/// Returns the group ID of each row, which is the hash of its value in `column`.
 pub(crate) fn ids(column: &ArrayRef) -> Result<Vec<u128>, DataError> {
     let (values, mut hasher) = (RowValues::new([column])?, ValueHasher::new());
     Ok((0..column.len()).map(|row| values.hash(&mut hasher, row)).collect())
 }
 
-/// The query of each row of a batch that has the column.
+/// Returns the group ID of each row of `batch`, from the column named `query`.
 pub(crate) fn ids_of(batch: &RecordBatch, query: &str) -> Result<Vec<u128>, DataError> {
     let column = batch.column_by_name(query);
     ids(column.ok_or_else(|| DataError::internal(PATH, format!("prepared rows have no column `{query}`")))?)
@@ -59,13 +61,13 @@ pub(crate) fn check_rows(batch: &RecordBatch, query: &str, ids: &[u128], earlier
     for length in ids.chunk_by(|a, b| a == b).map(<[u128]>::len) {
         let rows = if first == 0 { length + earlier_rows } else { length };
         if column.is_null(first) {
-            let message = format!("{rows} rows have no query: `{query}` is null there; remove them in `prepare`");
+            let message = format!("{rows} rows have no query ID: `{query}` is null; remove them in `prepare`");
             return Err(DataError::input(PATH, message));
         }
         if rows > MOST_ROWS {
             let name = text_of(column, first);
             let message =
-                format!("query `{name}` of `{query}` has {rows} rows, more than {MOST_ROWS}: keep the best of them in `prepare`");
+                format!("query `{name}` of `{query}` has {rows} rows, more than {MOST_ROWS}; keep only its most relevant rows in `prepare`");
             return Err(DataError::input(PATH, message));
         }
         first += length;
@@ -73,24 +75,24 @@ pub(crate) fn check_rows(batch: &RecordBatch, query: &str, ids: &[u128], earlier
     Ok(())
 }
 
-/// Number in its shard of each row's query: rows that stand side by side and are of one query have one.
+/// Numbers the groups of a shard from 0, and returns the number of each row's group. Rows of a group must be
+/// contiguous.
 pub(crate) fn numbers(ids: &[u128]) -> Vec<u32> {
     let queries = (0..).zip(ids.chunk_by(|a, b| a == b));
     queries.flat_map(|(number, rows)| std::iter::repeat_n(number, rows.len())).collect()
 }
 
-/// Refuses a query whose rows stand in several segments.
+/// Returns an error if a group has rows in more than one split.
 pub(crate) fn check_whole(name: &str, column: &ArrayRef, numbers: &[u32], segments: &[Segment]) -> Result<(), FitError> {
     let cut = numbers.windows(2).zip(segments.windows(2)).position(|(n, s)| n[0] == n[1] && s[0] != s[1]);
     let Some(row) = cut else { return Ok(()) };
     let (query, here, there) = (text_of(column, row), segments[row].name(), segments[row + 1].name());
     Err(FitError::Data(format!(
-        "query `{query}` of `{name}` has rows in {here} and in {there}: the split must keep queries whole; let its column depend on \
-         the query alone, or split by: random"
+        "query `{query}` of `{name}` has rows in {here} and in {there}, but all rows of a query must be in the same split; derive the split column from the query ID alone, or split by: random"
     )))
 }
 
-/// The value of a row as text.
+/// Formats the value of a row as a string.
 fn text_of(column: &ArrayRef, row: usize) -> String {
     let mut text = String::new();
     if let Some(ty) = Type::of(column.data_type()) {

@@ -1,5 +1,6 @@
-//! Questions in SQL that are answered at once, as `sheaf sql` asks them: what is asked, how far it has come, and the
-//! rows that come back. Who computes is behind [`RunQueries`]: this process ([`local`]) or a cluster.
+//! Ad-hoc SQL queries, as run by `sheaf sql`: requests, progress and result streams.
+//!
+//! [`RunQueries`] is implemented both for a single process ([`local`]) and for a cluster.
 
 pub mod asked;
 mod failure;
@@ -21,52 +22,51 @@ use crate::error::DataError;
 pub use crate::sql::JOB_PATH;
 use sheaf_job::{Param, Table};
 
-/// A question.
+/// An ad-hoc query.
 #[derive(Debug, Clone, Default)]
 pub struct QueryRequest {
-    /// One SELECT; errors name it as [`JOB_PATH`].
+    /// A single SELECT statement. Errors refer to it by the path [`JOB_PATH`].
     pub sql: String,
-    /// Tables that it sees.
+    /// The tables that the query can read.
     pub tables: Vec<Table>,
     /// Values of `$name`.
     pub params: BTreeMap<String, Param>,
-    /// What `now()` means, nanoseconds since 1970 UTC.
+    /// The value of `now()`, in nanoseconds since the Unix epoch.
     pub now_ns: i64,
-    /// The asker takes no more rows than this, so that more need not be computed. Which ones they are is open unless
-    /// the question orders them.
+    /// Row limit. Without an ORDER BY, it is unspecified which rows are returned.
     pub stop_after: Option<u64>,
-    /// Partitions of exchanges; absent: as fits whoever computes.
+    /// Number of shuffle partitions, or `None` to let the runner choose.
     pub partitions: Option<usize>,
 }
 
-/// How far an answer has come.
+/// The progress of a running query.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct QueryProgress {
-    /// Stages of the plan.
+    /// Number of stages in the plan.
     pub stages: u32,
-    /// Stages that are done.
+    /// Number of completed stages.
     pub stages_done: u32,
-    /// Tasks of all stages that are known.
+    /// Number of tasks in all stages known so far.
     pub tasks: u32,
-    /// Tasks that are done.
+    /// Number of completed tasks.
     pub tasks_done: u32,
 }
 
-/// The rows of an answer as they come.
+/// A stream of result batches.
 pub type Rows = Pin<Box<dyn Stream<Item = Result<RecordBatch, DataError>> + Send>>;
 
-/// An answer under way. Dropping it stops the work.
+/// The streaming result of a query. Dropping it cancels the query.
 pub struct QueryRows {
-    /// Columns of all batches.
+    /// Schema of all batches.
     pub schema: SchemaRef,
     /// The rows.
     pub rows: Rows,
-    /// What deserves attention.
+    /// Warnings for the user.
     pub warnings: Vec<String>,
 }
 
 impl QueryRows {
-    /// The next rows; none at the end.
+    /// Returns the next batch, or `None` at the end of the result.
     pub async fn next(&mut self) -> Result<Option<RecordBatch>, DataError> {
         self.rows.try_next().await
     }
@@ -78,12 +78,13 @@ impl fmt::Debug for QueryRows {
     }
 }
 
-/// Somebody who answers questions.
+/// Runs ad-hoc queries.
 #[async_trait]
 pub trait RunQueries: Send + Sync {
-    /// Plans and starts; errors of the question come before any row. Progress is told until the rows end.
+    /// Plans and starts a query. Planning errors are returned before any row. Progress is reported until the result
+    /// ends.
     async fn run(&self, request: QueryRequest, progress: watch::Sender<QueryProgress>) -> Result<QueryRows, DataError>;
 
-    /// How it would be answered, for people. No row is read.
+    /// Returns a human-readable plan without reading any rows.
     async fn explain(&self, request: QueryRequest) -> Result<String, DataError>;
 }

@@ -1,5 +1,7 @@
-//! The shard reader: canonical shards of a dataset, in order, on any worker. Each load unit is fetched and
-//! decoded once per call; the last shard of a range also takes the head of the unit after it.
+//! Shard reader: reads a range of a dataset's canonical shards in order, on any worker.
+//!
+//! Each load unit (Parquet row group) is fetched and decoded once per call. Shard boundaries do not align with units,
+//! so the last shard of a range may also read the start of the following unit.
 
 mod prefetch;
 
@@ -24,7 +26,7 @@ use crate::stores::Stores;
 use crate::view::View;
 use prefetch::{PREFETCH_BYTES, PREFETCH_UNITS, UnitQueue};
 
-/// Bytes of pages that a decoder has open at a time, over all columns.
+/// The assumed upper bound on the bytes of decompressed pages that a decoder holds at a time, over all columns.
 const MOST_PAGES: u64 = 64 << 20;
 
 /// Reads the shards of a dataset.
@@ -35,12 +37,13 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Opens a dataset for some of its prepared columns, all if absent, and row ids. No row is read yet.
+    /// Opens a dataset to read row ids and the given prepared columns, or all columns if `columns` is `None`. No row is
+    /// read yet.
     pub async fn open(dataset: impl Into<StageDataset>, stores: Stores, columns: Option<Vec<String>>) -> Result<Self, DataError> {
         Self::open_with(dataset.into(), stores, columns, true).await
     }
 
-    /// Opens a dataset for what a view reads: without row ids where it asks for none.
+    /// Opens a dataset to read the input columns of an encoded view. Row ids are computed only if the view needs them.
     pub async fn open_view(dataset: impl Into<StageDataset>, stores: Stores, view: &View) -> Result<Self, DataError> {
         Self::open_with(dataset.into(), stores, Some(view.inputs()), view.reads_row_ids()).await
     }
@@ -55,7 +58,7 @@ impl Reader {
         Box::pin(async move {
             dataset.validate()?;
             if matches!(dataset.outline().source, Source::Csv(_) | Source::Rows(_) | Source::Query(_)) {
-                return Err(DataError::internal("reader", "delimited text and queries are materialised before they are read"));
+                return Err(DataError::internal("reader", "text files and query results must be materialized before they are read as shards"));
             }
             let program = Program::compile(dataset.outline(), &stores, columns.as_deref(), ids).await?;
             let loader = Loader::new(dataset, stores);
@@ -63,21 +66,23 @@ impl Reader {
         })
     }
 
-    /// Columns of the shards, in the order of the prepared schema.
+    /// Returns the schema of the shards. Its columns have the order of the prepared schema.
     pub fn schema(&self) -> SchemaRef {
         Arc::clone(&self.program.schema)
     }
 
-    /// Rows that the filter keeps in a load unit.
+    /// Counts the rows of a load unit that pass the filter.
     pub async fn count(&self, unit: u32) -> Result<u64, DataError> {
         let missing = || DataError::internal("reader", format!("load unit {unit} not found"));
         let unit = *self.loader.dataset.units.get(unit as usize).ok_or_else(missing)?;
         self.loader.count(unit).await
     }
 
-    /// Most bytes that reading the shards of a range takes at a time, beside what becomes of them: the bytes of a row
-    /// group as they are stored, its pages and batches under way, and the rows of a shard before and after they are
-    /// put together. For remote files, it includes the row groups that are prefetched.
+    /// Estimates the peak memory for reading a range of shards, not including what the caller builds from them.
+    ///
+    /// The estimate covers the compressed bytes of a row group, its open pages, the batches in flight, and the rows of
+    /// a shard before and after they are concatenated. For remote files, it includes the row groups that are
+    /// prefetched.
     pub async fn working_bytes(&self, range: Range<u32>) -> Result<u64, DataError> {
         let dataset = &self.loader.dataset;
         let (size, wanted) = (dataset.most_rows(), dataset.rows_of(range));
@@ -103,20 +108,21 @@ impl Reader {
         Ok(most + prefetched.min(PREFETCH_BYTES))
     }
 
-    /// Shards of the range that exist, in order. The dataset must be counted.
+    /// Streams the shards of a range in order, ignoring any beyond the end of the dataset. The dataset's rows must have
+    /// been counted.
     pub fn shards(&self, range: Range<u32>) -> BoxStream<'static, Result<PreparedShard, DataError>> {
         let cursor = Cursor::new(Arc::clone(&self.loader), Arc::clone(&self.program), range);
         try_unfold(cursor, |mut cursor| async move { Ok(cursor.next().await?.map(|shard| (shard, cursor))) }).boxed()
     }
 }
 
-/// Walks over load units and cuts shards.
+/// Iterates over load units and regroups their batches into shards.
 struct Cursor {
     loader: Arc<Loader>,
     program: Arc<Program>,
     shard: u32,
     end: u32,
-    /// Global number of the first row of `shard`.
+    /// The global row number at which `shard` starts.
     first: u64,
     units: UnitQueue,
     batches: Option<Batches>,
@@ -140,7 +146,7 @@ impl Cursor {
             return Ok(None);
         }
         if !dataset.counted {
-            return Err(DataError::internal("reader", "the rows that the filter keeps were not counted"));
+            return Err(DataError::internal("reader", "the rows that pass the filter have not been counted"));
         }
         let rows = dataset.rows_at(self.shard, self.first) as usize;
         while self.pending_rows < rows {
@@ -154,7 +160,7 @@ impl Cursor {
         Ok(Some(shard))
     }
 
-    /// The next piece of the rows that are still to be loaded.
+    /// Returns the next batch, and starts the next load unit when the current one is exhausted.
     async fn load(&mut self) -> Result<Piece, DataError> {
         loop {
             if let Some(batches) = &mut self.batches
@@ -162,17 +168,17 @@ impl Cursor {
             {
                 return Ok(piece);
             }
-            let too_few = || DataError::internal("reader", "the load units hold fewer rows than the dataset");
+            let too_few = || DataError::internal("reader", "the row groups have fewer rows than the dataset");
             self.batches = Some(self.units.next().await?.ok_or_else(too_few)?);
         }
     }
 
-    /// Takes `rows` rows from the pending pieces.
+    /// Builds the current shard from the first `rows` rows of the pending batches.
     fn cut(&mut self, rows: usize) -> Result<PreparedShard, DataError> {
         let (mut batches, mut row_ids) = (Vec::new(), Vec::with_capacity(rows));
         let mut missing = rows;
         while missing > 0 {
-            let piece = self.pending.pop_front().expect("as many rows are pending as the shard has");
+            let piece = self.pending.pop_front().expect("enough rows for the shard are pending");
             let taken = missing.min(piece.rows());
             if taken < piece.rows() {
                 self.pending.push_front(piece.clone().slice(taken, piece.rows() - taken));

@@ -1,5 +1,7 @@
-//! How the tables of a model were read when it was trained: the model's record keeps it, and files that later stand in
-//! for these tables are read alike, whatever has become of the rules for new files by then.
+//! Read options that are stored with a model: how each table was parsed during training.
+//!
+//! Files that later replace these tables, for example at prediction time, are parsed the same way, even if the parsing
+//! rules for new tables have changed since.
 
 use std::collections::BTreeMap;
 
@@ -11,59 +13,59 @@ use crate::dataset::Dataset;
 use crate::source::Source;
 use crate::types::ColumnSpec;
 
-/// How a table was read.
+/// The format, parsing rules and column types with which a table was read.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TableReading {
-    /// Name in SQL.
+    /// The table's name in SQL.
     pub name: String,
-    /// Version of the rules.
+    /// The version of the parsing rules.
     pub reading: Rules,
-    /// Format of its files.
+    /// The file format.
     pub format: Format,
-    /// How delimited text was read; absent for other formats.
+    /// The CSV options, or `None` for other formats.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub csv: Option<TextReading>,
-    /// Columns of the files in order, with the types that were declared or found.
+    /// The columns of the files in order, with their declared or inferred types.
     pub columns: Vec<ColumnSpec>,
 }
 
-/// Delimited text with every option written out, given or not.
+/// The CSV options of a table, with defaults and detected values filled in.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TextReading {
-    /// Between two fields.
+    /// The field delimiter.
     pub delimiter: char,
-    /// Around fields that hold delimiters or line breaks; two of them in a quoted field are one.
+    /// The quote character. Inside a quoted field, two of them represent one.
     pub quote: char,
-    /// Before a character that is taken as it is; null: there is none.
+    /// The escape character, if there is one.
     pub escape: Option<char>,
-    /// Begins lines that are passed over.
+    /// The character that starts a comment line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comment: Option<char>,
-    /// Whether the first line holds names.
+    /// Whether the first line is a header.
     pub header: bool,
-    /// Fields that are null, quoted or not.
+    /// The strings that are read as null, whether quoted or not.
     pub null: Vec<String>,
-    /// Whether blanks around a value and the usual words for "missing" count for nothing in columns that are no text. Blanks around
-    /// names always do.
+    /// Whether, in non-string columns, whitespace around a value is trimmed and common missing-value markers such as
+    /// `NA` are null. Column names are always trimmed.
     pub trim: bool,
-    /// How bytes are letters, as the job says it. A byte order mark at the beginning is passed over.
+    /// The character encoding, as given in the job. A leading byte order mark is skipped.
     pub encoding: String,
-    /// Before the fraction of a number.
+    /// The decimal separator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub decimal: Option<char>,
-    /// Between groups of three digits.
+    /// The thousands separator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub thousands: Option<char>,
-    /// Columns whose numbers have a point before the fraction though the others have a comma.
+    /// The columns that use a decimal point although the rest of the table uses a decimal comma.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub points: Vec<String>,
-    /// What comes first in dates that do not begin with the year.
+    /// The order of day and month in dates that do not begin with the year.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dates: Option<DateOrder>,
 }
 
 impl TextReading {
-    /// What the options come to.
+    /// Fills in the default of every option that is not set.
     fn of(options: &CsvOptions) -> Self {
         Self {
             delimiter: options.delimiter.unwrap_or(','),
@@ -81,14 +83,16 @@ impl TextReading {
         }
     }
 
-    /// What the values of fields mean.
+    /// Returns only the options for parsing values: number format, date order and null markers.
     pub fn of_values(&self) -> CsvOptions {
         let Self { decimal, thousands, points, dates, null, trim: lenient, .. } = self.clone();
         CsvOptions { decimal, thousands, points, dates, null, lenient, ..CsvOptions::default() }
     }
 
-    /// The options of another file that is written alike, beside those that the job gives. How its fields stand is found out anew
-    /// where the rules allow it; what its values mean is not.
+    /// Returns the options for reading another file of the same table, combined with those that the job gives.
+    ///
+    /// The dialect (delimiter, quotes) is detected again if the rules allow it. The number format and the date order
+    /// stay those of training.
     fn options(&self, given: &CsvOptions, rules: Rules) -> CsvOptions {
         if !rules.finds_out() {
             let null = self.null.iter().filter(|text| !text.is_empty()).cloned().collect();
@@ -99,12 +103,13 @@ impl TextReading {
     }
 }
 
-/// How the tables were read that a job's planned rows come from. Tables that nothing reads are absent.
+/// Returns the read options of each table that a job's planned dataset reads. Unused tables are left out.
 pub fn tables(job: &Job, planned: &Dataset) -> Vec<TableReading> {
     let one = |name: &str, format: Format, csv: Option<&CsvOptions>, columns: &[ColumnSpec]| TableReading {
         name: name.to_owned(),
         reading: match job.tables.iter().find(|table| table.name == name) {
-            // Whatever the job would have: this is how it was.
+            // The table was parsed strictly, so record the first version of the rules even if the job would use a newer
+            // one.
             Some(_) if csv.is_some_and(|csv| !csv.lenient) => Rules::FIRST,
             table => table.map_or(Rules::NEWEST, |table| table.rules),
         },
@@ -120,12 +125,11 @@ pub fn tables(job: &Job, planned: &Dataset) -> Vec<TableReading> {
     }
 }
 
-/// What is said where a query works on text as the first rules read it, and not on what the newer ones make of it.
-pub(crate) const BY_FIRST_RULES: &str = "the query only works on its tables as version 0.1 read them, where one `NA` makes a column of numbers \
-    text, and so they are read; see `sheaf data schema` for what the columns are now, and take out of the query what made up for it";
+/// The warning for a query that can only be planned with the CSV parsing rules of version 0.1.
+pub(crate) const BY_FIRST_RULES: &str = "the query is only valid with the CSV type inference of version 0.1, in which a single `NA` makes a numeric column text, so its tables are read that way; run `sheaf data schema` to see the current column types, and remove the workarounds for the old types from the query";
 
-/// The same tables by the first rules, so that queries that were written for them go on working; `None` where there is no text
-/// that newer ones may read otherwise.
+/// Returns the tables with the CSV parsing rules of version 0.1, so that queries written for those rules keep working.
+/// Returns `None` if no table could be affected.
 pub(crate) fn by_first_rules(tables: &[Table]) -> Option<Vec<Table>> {
     let format = |table: &Table| table.format.or_else(|| Format::of_file(&table.path));
     let is_text = |table: &Table| table.sql.is_none() && format(table).is_none_or(|format| format == Format::Csv);
@@ -136,7 +140,7 @@ pub(crate) fn by_first_rules(tables: &[Table]) -> Option<Vec<Table>> {
     tables.iter().any(|table| is_text(table) && table.rules.finds_out()).then(|| tables.iter().map(first).collect())
 }
 
-/// A model's job whose tables know how training read them: other files that take their places are read alike.
+/// Applies the read options of training to a model's job, so that new files for its tables are parsed the same way.
 #[must_use]
 pub fn remembered(mut job: Job, read: &[TableReading]) -> Job {
     for table in &mut job.tables {
@@ -164,7 +168,7 @@ mod tests {
     fn documents_without_rules_are_of_the_first_version() {
         let old: Table = serde_json::from_str(r#"{"name": "t", "path": "/t.csv"}"#).unwrap();
         assert_eq!((old.rules, old.types.len()), (Rules::FIRST, 0));
-        // What is written stays readable to programs that know no rules.
+        // The serialized table stays readable by releases that have no `rules` field.
         let text = serde_json::to_string(&Table { rules: Rules::FIRST, ..Table::at("t", "/t.csv") }).unwrap();
         assert!(!text.contains("rules") && !text.contains("types"), "{text}");
     }

@@ -1,5 +1,5 @@
-//! The columns before the first step: prepared columns with their roles, and every way in which roles
-//! can clash with each other or with the columns' types.
+//! Column roles (target, weight, key, ...): assigns them to the prepared columns and validates them against each other
+//! and the column types.
 
 use std::collections::HashSet;
 
@@ -12,14 +12,14 @@ use crate::features::kinds::type_name;
 use crate::features::{Type, expression};
 use crate::target;
 
-/// Prepared columns as a frame; errors are added to `errors`.
+/// Returns the prepared columns with their roles assigned, and appends any validation errors to `errors`.
 pub(crate) fn frame(job: &Job, prepared: &Schema, errors: &mut Vec<JobError>) -> Frame {
     let mut frame = columns(prepared);
     let mut names = HashSet::new();
     for field in prepared.fields() {
         if !names.insert(field.name()) {
-            let error = JobError::at("prepare", format!("two columns are called `{}`", field.name()));
-            errors.push(error.hint("give one of them another name with AS"));
+            let error = JobError::at("prepare", format!("duplicate column name `{}`", field.name()));
+            errors.push(error.hint("rename one of them with AS"));
         }
     }
     for (path, role, name) in listed(job) {
@@ -34,16 +34,17 @@ pub(crate) fn frame(job: &Job, prepared: &Schema, errors: &mut Vec<JobError>) ->
     frame
 }
 
-/// Role of a column that nobody meant as one: it tells where a row once stood, and where rows lay sorted by the target it gives it away.
+/// Role of a pandas index column. It is excluded from the features, because it leaks the target if the rows were sorted
+/// by it.
 pub(crate) const ROW_LABEL: &str = "row label";
 
-/// Whether pandas wrote the column beside those of a frame: its index, `__index_level_0__`.
+/// Returns whether `name` is an index column written by pandas, such as `__index_level_0__`.
 fn is_row_label(name: &str) -> bool {
     let level = name.strip_prefix("__index_level_").and_then(|rest| rest.strip_suffix("__"));
     level.is_some_and(|level| !level.is_empty() && level.bytes().all(|b| b.is_ascii_digit()))
 }
 
-/// Prepared columns without roles.
+/// Returns the prepared columns without roles.
 pub(crate) fn columns(prepared: &Schema) -> Frame {
     let column = |field: &FieldRef| {
         let kind = match Type::of(field.data_type()) {
@@ -55,7 +56,7 @@ pub(crate) fn columns(prepared: &Schema) -> Frame {
     prepared.fields().iter().map(column).collect()
 }
 
-/// Every (path, role, column) of the job, the exclusive roles first.
+/// Returns the `(path, role, column)` of every role in the job, with the exclusive roles first.
 fn listed(job: &Job) -> Vec<(String, &'static str, String)> {
     let roles = &job.columns;
     let mut out = Vec::new();
@@ -86,7 +87,8 @@ fn listed(job: &Job) -> Vec<(String, &'static str, String)> {
     out
 }
 
-/// Target, weight and offset are theirs alone; key, time, group, query, split and ignore may share a column.
+/// Assigns `role` to the column `name`. Target, weight and offset are exclusive. Key, time, group, query, split and
+/// ignore may share a column.
 fn assign(frame: &mut Frame, path: &str, role: &str, name: &str, errors: &mut Vec<JobError>) {
     let Some(col) = frame.get_mut(name) else {
         errors.push(frame.unknown(path, name));
@@ -95,7 +97,7 @@ fn assign(frame: &mut Frame, path: &str, role: &str, name: &str, errors: &mut Ve
     match &mut col.role {
         None => col.role = Some(role.to_string()),
         Some(other) if ["target", "weight", "offset"].contains(&other.as_str()) || ["weight", "offset"].contains(&role) => {
-            let message = format!("column `{name}` cannot be {role} and {other} at once");
+            let message = format!("column `{name}` cannot be both {role} and {other}");
             errors.push(JobError::at(path, message).hint(format!("name another column, or remove columns.{other}")));
         }
         Some(other) if other != role && role != "ignore" => *other = format!("{other}, {role}"),
@@ -110,10 +112,10 @@ fn categorical(job: &Job, frame: &mut Frame, errors: &mut Vec<JobError>) {
         match frame.get_mut(name) {
             None => errors.push(frame.unknown(&path, name)),
             Some(col) if col.ty().is_some_and(Type::is_integer) => col.categorical = true,
-            // Text and booleans are categories anyway.
+            // Strings and booleans are always categorical.
             Some(col) if matches!(col.ty(), Some(Type::Text | Type::Bool)) => {}
             Some(col) => {
-                let message = format!("column `{name}` is {}; only integers can be codes", col.kind.name());
+                let message = format!("column `{name}` is {}; only integer columns can be marked as categorical", col.kind.name());
                 errors.push(JobError::at(path, message).hint("cast it in `prepare`, or remove it from the list"));
             }
         }
@@ -124,7 +126,7 @@ fn types(job: &Job, frame: &Frame, errors: &mut Vec<JobError>) {
     for (role, name) in [("weight", &job.columns.weight), ("offset", &job.columns.offset)] {
         let Some(col) = name.as_deref().and_then(|n| frame.get(n)) else { continue };
         if !col.ty().is_some_and(Type::is_number) {
-            let message = format!("column `{}` is {}; a {role} is a number", col.name, col.kind.name());
+            let message = format!("column `{}` is {}; the {role} must be numeric", col.name, col.kind.name());
             errors.push(JobError::at(format!("columns.{role}"), message).hint("cast it in `prepare`"));
         }
     }
@@ -132,24 +134,24 @@ fn types(job: &Job, frame: &Frame, errors: &mut Vec<JobError>) {
         && let Some(col) = frame.get(column)
         && col.ty() != Some(Type::Text)
     {
-        let message = format!("column `{column}` is {}; it must be text that names the segment", col.kind.name());
+        let message = format!("column `{column}` is {}; the split column must be text with the name of each row's split", col.kind.name());
         errors
-            .push(JobError::at("split.column", message).hint("make one in `prepare`: CASE WHEN … THEN 'test' ELSE 'train' END"));
+            .push(JobError::at("split.column", message).hint("create one in `prepare`: CASE WHEN … THEN 'test' ELSE 'train' END"));
     }
     if let Some(Split::Time(split)) = &job.split
         && let Some(col) = split.column.as_ref().or(job.columns.time.as_ref()).and_then(|name| frame.get(name))
         && !matches!(col.ty(), Some(Type::Date | Type::Timestamp))
     {
-        let message = format!("column `{}` is {}; a split by time needs a date or a time", col.name, col.kind.name());
-        errors.push(JobError::at("split", message).hint("make one in `prepare`: CAST(… AS TIMESTAMP)"));
+        let message = format!("column `{}` is {}; a split by time needs a date or timestamp column", col.name, col.kind.name());
+        errors.push(JobError::at("split", message).hint("create one in `prepare`: CAST(… AS TIMESTAMP)"));
     }
     if let Some(Split::Random { strata: Some(strata), .. }) = &job.split
         && let Some(col) = strata.column.as_ref().or(job.columns.target.as_ref()).and_then(|name| frame.get(name))
         && !col.ty().is_some_and(|ty| ty.is_category() || ty.is_number())
     {
         let message =
-            format!("column `{}` is {}; a stratified split takes the same share of every class", col.name, col.kind.name());
-        errors.push(JobError::at("split", message).hint("name a column of classes: `column: …`; or write `by: random`"));
+            format!("column `{}` is {}; a stratified split needs a categorical or numeric column", col.name, col.kind.name());
+        errors.push(JobError::at("split", message).hint("set `column: …` to a column of class labels, or use `by: random`"));
     }
     target::validate(job, frame, errors);
 }
@@ -158,8 +160,8 @@ fn fractions(job: &Job, errors: &mut Vec<JobError>) {
     let Some(Split::Random { test, validation, .. }) = &job.split else { return };
     let fine = |f: f64| (0.0..1.0).contains(&f);
     if !fine(*test) || !fine(*validation) || test + validation >= 1.0 {
-        let message = format!("test {test} and validation {validation} leave no training rows or are no fractions");
-        errors.push(JobError::at("split", message).hint("each at least 0, together less than 1"));
+        let message = format!("test {test} and validation {validation} are not valid fractions or leave no training rows");
+        errors.push(JobError::at("split", message).hint("each must be at least 0, and their sum less than 1"));
     }
 }
 

@@ -1,4 +1,4 @@
-//! What becomes of prepared rows that are written into a folder: they themselves, their features, or their scores.
+//! Output transforms: converts prepared rows to the rows of an output directory (unchanged, features or predictions).
 
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
@@ -14,19 +14,19 @@ use crate::microseconds;
 use crate::prepared::PreparedShard;
 use crate::score::{CompiledScorer, Scorer};
 
-/// What is written of prepared rows; it travels to workers.
+/// Specifies the rows to write. It is serialized and sent to workers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Rows {
-    /// All their columns.
+    /// All prepared columns.
     Prepared,
     /// The feature matrix.
     Features(Box<Matrix>),
     /// Predictions.
     Scores(Box<Scorer>),
-    /// One of these with its times in [`microseconds`].
+    /// Another output, with its timestamps converted to [`microseconds`].
     InMicroseconds(Box<Rows>),
-    /// One of these, converted for the data files of a Delta table.
+    /// Another output, converted for the data files of a Delta table.
     Delta {
         /// The rows before the conversion.
         rows: Box<Rows>,
@@ -36,7 +36,7 @@ pub enum Rows {
 }
 
 impl Rows {
-    /// Prepared columns that are read, sorted by name; absent: all.
+    /// Returns the prepared columns that are read, sorted by name, or `None` for all columns.
     pub fn inputs(&self) -> Option<Vec<String>> {
         match self {
             Rows::Prepared => None,
@@ -46,7 +46,7 @@ impl Rows {
         }
     }
 
-    /// Ready for shards of these columns.
+    /// Compiles the transform for shards with the schema `prepared`.
     pub fn compile(&self, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledRows, FitError> {
         Ok(match self {
             Rows::Prepared => CompiledRows::Prepared(prepared),
@@ -58,7 +58,7 @@ impl Rows {
     }
 }
 
-/// [`Rows`] ready for shards; shared by threads.
+/// A compiled [`OutputRows`], which can be shared between threads.
 pub enum CompiledRows {
     /// All columns.
     Prepared(SchemaRef),
@@ -66,9 +66,9 @@ pub enum CompiledRows {
     Features(Box<CompiledMatrix>),
     /// Predictions.
     Scores(Box<CompiledScorer>),
-    /// One of these with its times in [`microseconds`].
+    /// Another output, with its timestamps converted to [`microseconds`].
     InMicroseconds(Box<CompiledRows>),
-    /// One of these, converted for the data files of a Delta table.
+    /// Another output, converted for the data files of a Delta table.
     Delta {
         /// The rows before the conversion.
         rows: Box<CompiledRows>,
@@ -91,7 +91,7 @@ impl CompiledRows {
         Ok(CompiledRows::Delta { rows: Box::new(self), layout: Box::new(layout), schema })
     }
 
-    /// Columns that come out.
+    /// Returns the output schema.
     pub fn schema(&self) -> SchemaRef {
         match self {
             CompiledRows::Prepared(schema) | CompiledRows::Delta { schema, .. } => SchemaRef::clone(schema),
@@ -101,7 +101,7 @@ impl CompiledRows {
         }
     }
 
-    /// Rows that should be made at once; what becomes of a row does not depend on it.
+    /// Returns the recommended number of rows per batch. The output does not depend on the batch size.
     pub fn rows_at_once(&self) -> usize {
         match self {
             CompiledRows::Prepared(_) | CompiledRows::Features(_) => usize::MAX,
@@ -110,7 +110,7 @@ impl CompiledRows {
         }
     }
 
-    /// Bytes that so many rows take beside the shard.
+    /// Returns the working memory for a batch of that size, in addition to the shard itself.
     pub fn bytes_at_once(&self) -> usize {
         match self {
             CompiledRows::Prepared(_) | CompiledRows::Features(_) => 0,
@@ -119,7 +119,7 @@ impl CompiledRows {
         }
     }
 
-    /// The count of no rows, if they are watched.
+    /// Returns empty drift counts if the rows are monitored.
     pub fn tally(&self) -> Option<Tally> {
         match self {
             CompiledRows::Prepared(_) | CompiledRows::Features(_) => None,
@@ -128,7 +128,7 @@ impl CompiledRows {
         }
     }
 
-    /// As [`CompiledRows::make`], counting into a [`CompiledRows::tally`].
+    /// Like [`Self::transform`], but also adds the rows to the drift counts in `tally`.
     pub fn make_counting(&self, shard: &PreparedShard, tally: &mut Option<Tally>) -> Result<RecordBatch, FitError> {
         if let CompiledRows::InMicroseconds(rows) = self {
             return Ok(microseconds::rows(&rows.make_counting(shard, tally)?));
@@ -143,7 +143,7 @@ impl CompiledRows {
         Ok(made)
     }
 
-    /// What becomes of a shard, in the order of its rows.
+    /// Computes the output rows of a shard, preserving its row order.
     pub fn make(&self, shard: &PreparedShard) -> Result<RecordBatch, FitError> {
         match self {
             CompiledRows::Prepared(_) => Ok(shard.batch.clone()),

@@ -1,5 +1,7 @@
-//! Scoring: features and model over prepared rows, in a worker or in a local process, through this one
-//! function. A row's prediction has the same bits in every batch.
+//! Batch scoring: applies a model's feature pipeline and predicts from prepared rows.
+//!
+//! Workers and local processes use the same code. A row's prediction is bit-for-bit identical regardless of the batch
+//! that it is in.
 
 mod column_names;
 mod counted;
@@ -32,30 +34,30 @@ use crate::prepared::PreparedShard;
 use crate::target::{TargetKind, TargetSpec};
 use crate::view::{CompiledView, View};
 
-/// Everything that scoring needs; it travels to workers and stands in the model.
+/// Everything needed to score rows. It is serialized and sent to workers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Scorer {
-    /// Features.
+    /// The fitted feature pipeline.
     pub pipeline: Pipeline,
-    /// What predicts from them.
+    /// The trained model.
     pub model: Model,
-    /// Columns that identify a row; written first.
+    /// Key columns, which are written first.
     pub key: Vec<String>,
-    /// Columns written beside them.
+    /// Additional input columns to copy to the output.
     pub keep: Vec<String>,
-    /// What is written beside the predictions.
+    /// Optional outputs, such as feature contributions.
     #[serde(default)]
     pub details: Details,
-    /// What the features of a linear model add on average: contributions are measured from it.
+    /// The mean contribution of each feature of a linear model, which is the baseline for its contributions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expected: Vec<f64>,
-    /// What is counted on the way.
+    /// The drift monitoring to perform while scoring.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watch: Option<Arc<Watch>>,
 }
 
 impl Scorer {
-    /// What writes the predictions of a model and nothing else.
+    /// Creates a scorer that outputs only the predictions.
     pub fn new(pipeline: Pipeline, model: Model) -> Self {
         Self {
             pipeline,
@@ -68,8 +70,9 @@ impl Scorer {
         }
     }
 
-    /// The same, counting prepared rows of these columns. Slices by a column that is not among them are left out.
-    /// An imported model also finds its inputs among them by [`match_imported_names`].
+    /// Enables drift monitoring for rows with the schema `prepared`. Slices by columns that are not in it are dropped.
+    ///
+    /// The inputs of an imported model are also matched to the schema, with [`match_imported_names`].
     #[must_use]
     pub fn watching(mut self, mut watch: Option<Arc<Watch>>, prepared: &Schema) -> Self {
         match_imported_names(&mut self.pipeline, prepared);
@@ -79,7 +82,7 @@ impl Scorer {
         Self { watch, ..self }
     }
 
-    /// Prepared columns that scoring reads, sorted by name.
+    /// Returns the prepared columns that scoring reads, sorted by name.
     pub fn inputs(&self) -> Vec<String> {
         let mut out = View::scoring(&self.pipeline).inputs();
         out.extend(self.key.iter().chain(&self.keep).cloned());
@@ -89,10 +92,10 @@ impl Scorer {
         out
     }
 
-    /// Ready for batches of these columns. Target, weight and split columns need not be there.
+    /// Compiles the scorer for batches with the schema `prepared`. Target, weight and split columns are not required.
     pub fn compile(&self, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledScorer, FitError> {
         let view = View::scoring(&self.pipeline).compile(Arc::clone(&prepared), session)?;
-        let damaged = |e: sheaf_learn::algorithm::LearnError| FitError::Data(format!("the model does not fit its features: {e}"));
+        let damaged = |e: sheaf_learn::algorithm::LearnError| FitError::Data(format!("the model does not match its features: {e}"));
         // The view has no target, and so no classes.
         let features = ShardSchema { classes: self.pipeline.schema.classes.clone(), ..view.schema().clone() };
         self.model.check(&features).map_err(damaged)?;
@@ -142,7 +145,7 @@ impl Scorer {
     }
 }
 
-/// A [`Scorer`] ready for batches; shared by threads.
+/// A compiled [`ScorerSpec`], which can be shared between threads.
 pub struct CompiledScorer {
     inputs: Vec<String>,
     /// The type that each feature column had in training.
@@ -158,42 +161,47 @@ pub struct CompiledScorer {
     schema: SchemaRef,
 }
 
-/// What a model of classes predicts.
+/// The class labels of a classifier.
 struct Classes {
-    /// The classes in the target's own type, in their order.
+    /// The labels in class order, in the target's type.
     values: ArrayRef,
-    /// Their names, where each has its own probability; else the one that there is belongs to the second.
+    /// For multiclass models, the class names, each of which gets a probability column. A binary model has one
+    /// probability, that of the second class.
     many: Option<Vec<String>>,
 }
 
 impl CompiledScorer {
-    /// Prepared columns that scoring reads, sorted by name.
+    /// Returns the prepared columns that scoring reads, sorted by name.
     pub fn inputs(&self) -> &[String] {
         &self.inputs
     }
 
-    /// Columns that come out: key, keep, `prediction`, and `probability` of the positive class of two, or of many
-    /// classes the `probability_` of each; of clusters `cluster` and `distance`; then the details.
+    /// Returns the output schema: the key and `keep` columns, the predictions, and then any optional outputs.
+    ///
+    /// Next to `prediction`, a binary classifier has the positive class's `probability`, and a multiclass one has
+    /// `probability_<class>` for each class. A clustering model has `cluster` and `distance` instead.
     pub fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
     }
 
-    /// Rows so far whose category no training row had, by column.
+    /// Returns, for each column, the number of rows so far with a category that was not seen in training.
     pub fn unknown_categories(&self) -> std::collections::BTreeMap<String, u64> {
         self.view.unknown_categories()
     }
 
-    /// Rows that should be scored at once: details of many take memory. Predictions do not depend on it.
+    /// Returns the recommended number of rows per batch, which bounds the memory for optional outputs. Predictions do
+    /// not depend on it.
     pub fn rows_at_once(&self) -> usize {
         self.details.as_ref().map_or(usize::MAX, Columns::rows_at_once)
     }
 
-    /// Bytes that the details of so many rows take while they are made.
+    /// Returns the working memory for the optional outputs of a batch of that size.
     pub fn bytes_at_once(&self) -> usize {
         self.details.as_ref().map_or(0, |details| details.bytes(details.rows_at_once()))
     }
 
-    /// Scores rows, in their order. A row with a missing feature that nothing imputes gets nulls.
+    /// Scores a batch, preserving its row order. A row with a missing feature that no step imputes gets null
+    /// predictions.
     pub fn score(&self, batch: &RecordBatch) -> Result<RecordBatch, FitError> {
         let rows = batch.num_rows();
         let shard = PreparedShard { index: 0, batch: batch.clone(), row_ids: vec![0; rows] };
@@ -221,7 +229,7 @@ impl CompiledScorer {
 impl Classes {
     fn of(target: Option<&TargetSpec>) -> Result<Classes, FitError> {
         let target = target.filter(|target| !target.classes().is_empty()).ok_or_else(|| {
-            FitError::Data("the model predicts classes, but its pipeline has none; it was changed or damaged".into())
+            FitError::Data("the model predicts classes, but its pipeline has none; the model is corrupt or was modified".into())
         })?;
         let names = target.classes();
         let value = |text: &String| match target.data_type {
@@ -231,7 +239,7 @@ impl Classes {
         };
         let class = |text: &String| {
             let (column, ty) = (&target.column, target.data_type.name());
-            value(text).ok_or_else(|| FitError::Data(format!("class `{text}` of target `{column}` is no {ty}")))
+            value(text).ok_or_else(|| FitError::Data(format!("class `{text}` of target `{column}` is not a valid {ty}")))
         };
         let values = names.iter().map(class).collect::<Result<Vec<_>, _>>()?;
         let values: Vec<&dyn Array> = values.iter().map(AsRef::as_ref).collect();
@@ -239,7 +247,7 @@ impl Classes {
         Ok(Classes { values, many: matches!(target.kind, TargetKind::Multiclass { .. }).then_some(names) })
     }
 
-    /// Names of the columns of probabilities.
+    /// Returns the names of the probability columns.
     fn columns(&self) -> Vec<String> {
         match &self.many {
             None => vec!["probability".into()],
@@ -247,7 +255,8 @@ impl Classes {
         }
     }
 
-    /// The class of every row; of two the positive one from `cut` on.
+    /// Returns the predicted class of every row. A binary model predicts the positive class if the score is at least
+    /// `threshold`.
     fn of_scores(&self, scores: &[f64], cut: f64) -> Result<ArrayRef, FitError> {
         let class = |row: &[f64]| match row {
             row if row.iter().any(|s| s.is_nan()) => None,
@@ -266,8 +275,8 @@ fn written(source: arrow::error::ArrowError) -> FitError {
 pub(crate) fn position(prepared: &SchemaRef, name: &str) -> Result<usize, FitError> {
     prepared.column_with_name(name).map(|(at, _)| at).ok_or_else(|| {
         let names = prepared.fields().iter().map(|f| f.name().as_str());
-        let hint = meant(name, names, "the rows have");
-        FitError::Data(format!("column `{name}`, which is to be written, not found; {hint}"))
+        let hint = meant(name, names, "available columns:");
+        FitError::Data(format!("output column `{name}` not found; {hint}"))
     })
 }
 
@@ -276,7 +285,7 @@ pub(crate) fn unambiguous(fields: &[Field]) -> Result<(), FitError> {
         None => Ok(()),
         Some((_, field)) => {
             let message =
-                format!("two columns called `{}` cannot be written; rename the prepared one in `prepare`", field.name());
+                format!("duplicate output column `{}`; rename the input column in `prepare`", field.name());
             Err(FitError::Data(message))
         }
     }

@@ -1,8 +1,11 @@
-//! The sink: writes prepared rows once, in an order that depends on their content alone. Rows fall into buckets
-//! by the top bits of their hash; each bucket is sorted by hash, then content, and becomes one Parquet file.
-//! The hash is that of the declared key, so that a changed row moves no other; without a key it is that of the
-//! content. With a query column, rows stand by the hash of their query first, so that those of a query stand side by side,
-//! and a row group is a shard. File order, row groups and chunks of the input leave no trace.
+//! The shard writer (sink): materializes prepared rows as Parquet, in an order that depends only on their content.
+//!
+//! Rows are hash-partitioned into buckets by the top bits of their hash. Each bucket is sorted by hash and then by
+//! content, and written as one Parquet file. The hash is that of the declared key, so that changing a row's values does
+//! not move it, or of the whole row if there is no key.
+//!
+//! With a query ID column, rows are ordered by its hash first. Each ranking group is then contiguous, and each row
+//! group is one shard. The order of the input's files, row groups and batches has no effect on the output.
 
 mod encoder;
 mod sorted;
@@ -37,22 +40,23 @@ use crate::stores::Stores;
 use crate::table;
 use crate::text::Typed;
 
-/// Bytes of the snapshot that one bucket takes.
+/// Target size of one bucket, in input bytes.
 const BUCKET_BYTES: u64 = 256 << 20;
-/// Batches that may wait between reading and filling buckets.
+/// Capacity, in batches, of the channel between reading and partitioning.
 const AHEAD: usize = 4;
-/// Buckets, a power of two, of rows that were expected to fit one and do not.
+/// Number of buckets to spill to when rows that were expected to fit in one bucket do not. Must be a power of two.
 const UNEXPECTED_BUCKETS: usize = 64;
-/// Most buckets: each is an open file while rows are spilled.
+/// Maximum number of buckets. Each holds a file open while rows are spilled.
 const MAX_BUCKETS: u64 = 512;
 
-/// Writes the rows of a dataset below a folder and gives the dataset that reads them.
+/// Writes the rows of `dataset` under the directory `area`, and returns the dataset that reads them.
 pub async fn materialise(dataset: &Dataset, stores: &Stores, area: &str) -> Result<Dataset, DataError> {
     materialise_in(dataset, stores, area, BUCKET_BYTES).await
 }
 
-/// The same with another size of buckets, in bytes of the snapshot. Files differ with it, the order of rows does not:
-/// a bucket holds the rows of one prefix of the hash that sorts them.
+/// Like [`materialize`], with a custom bucket size in input bytes.
+///
+/// The bucket size changes the files but not the row order, because each bucket holds one prefix of the sort hash.
 #[inline(never)]
 pub fn materialise_in<'a>(
     dataset: &'a Dataset,
@@ -90,7 +94,7 @@ pub fn materialise_in<'a>(
     })
 }
 
-/// Writes prepared rows that somebody else computes, as a stream of batches.
+/// Materializes a stream of prepared rows that the caller computes.
 pub(crate) async fn materialise_rows(
     dataset: &Dataset,
     stores: &Stores,
@@ -122,18 +126,19 @@ async fn write_buckets(dataset: &Dataset, stores: &Stores, area: &str, buckets: 
     Ok(result)
 }
 
-/// What the rows may take: as much as their files, or as so many numbers. Files that shrink text well take more;
-/// [`Buckets`] sees that as it comes.
+/// Estimates the size of the rows as the larger of the file size and 8 bytes per value plus the row IDs.
+///
+/// This underestimates well-compressed strings, which [`BucketPartitioner`] handles by spilling.
 fn expected_bytes(dataset: &Dataset) -> u64 {
     let files = dataset.files.iter().fold(0, |bytes, f| u64::saturating_add(bytes, f.size));
     files.max(dataset.rows().saturating_mul(16 + 8 * dataset.columns.len() as u64))
 }
 
-/// What the reading side hands to the buckets.
+/// A batch sent from the reader to the partitioning thread.
 enum Input {
     /// Prepared rows.
     Rows(RecordBatch),
-    /// Columns of the table that the query still has to turn into prepared rows.
+    /// Table columns to which the query has not been applied yet.
     Columns { columns: Vec<ArrayRef>, rows: usize, origin: FileOrigin, first_row: u64 },
 }
 
@@ -146,7 +151,8 @@ impl Input {
     }
 }
 
-/// Sends until the end, or until the buckets failed and their error is the one to report.
+/// Sends all load units to `out`. Stops without an error if the receiver has failed, since its error is the one to
+/// report.
 async fn read_units(
     dataset: &Dataset,
     stores: &Stores,
@@ -208,18 +214,18 @@ fn spill_arrow(error: ArrowError) -> DataError {
     }
 }
 
-/// Rows by bucket. One bucket stays in memory while it is small, several are spilled to local files.
+/// Partitions rows into buckets. A single small bucket stays in memory. Multiple buckets are spilled to local files.
 struct Buckets {
     schema: SchemaRef,
     by: Placing,
     memory: Vec<RecordBatch>,
-    /// Bytes of the rows in memory, and how many may be there.
+    /// Current and maximum size of the rows in memory, in bytes.
     bytes: u64,
     limit: u64,
     spilled: Vec<StreamWriter<File>>,
 }
 
-/// Rows of one bucket, not sorted yet.
+/// The unsorted rows of one bucket.
 enum Bucket {
     Memory(SchemaRef, Vec<RecordBatch>),
     Spilled(SchemaRef, File),
@@ -236,7 +242,7 @@ impl Buckets {
 
     fn open(&mut self, count: usize) -> Result<(), DataError> {
         for _ in 0..count {
-            // The file has no name: it is gone with the process, whatever ends it.
+            // The file is anonymous, so it disappears however the process ends.
             let file = tempfile::tempfile().map_err(spill("create a file"))?;
             self.spilled.push(StreamWriter::try_new(file, &self.schema).map_err(spill_arrow)?);
         }
@@ -305,13 +311,13 @@ impl Bucket {
     }
 }
 
-/// Bytes that the rows of a batch take, whatever they share with other batches.
+/// Returns the size of a batch's rows in bytes, counting only its own slice of any shared buffers.
 fn size(batch: &RecordBatch) -> Result<u64, DataError> {
     let bytes = |array: &ArrayRef| array.to_data().get_slice_memory_size().map(|bytes| bytes as u64).map_err(failed);
     batch.columns().iter().map(bytes).sum()
 }
 
-/// A batch of these columns with all values as they are stored.
+/// Returns `batch` with the given schema and its floats canonicalized.
 pub fn canonical(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, DataError> {
     let columns = batch.columns().iter().map(canonical_values).collect();
     crate::batches::batch(schema, columns, batch.num_rows()).map_err(failed)
@@ -323,7 +329,7 @@ fn hashes(batch: &RecordBatch) -> Result<Vec<u128>, DataError> {
     Ok((0..batch.num_rows()).map(|row| values.hash(&mut hasher, row)).collect())
 }
 
-/// The hash that says where a row stands: of its key, or of its content where there is none.
+/// Returns the hash that orders each row: the hash of its key, or of its content if there is no key.
 pub fn places(batch: &RecordBatch, key: &[String]) -> Result<Vec<u128>, DataError> {
     if key.is_empty() {
         return hashes(batch);
@@ -332,15 +338,15 @@ pub fn places(batch: &RecordBatch, key: &[String]) -> Result<Vec<u128>, DataErro
     rowid::keyed(batch, &columns)
 }
 
-/// The dataset as its files are written.
+/// Builds the descriptor of a materialized dataset as its files are written.
 pub struct Written {
-    /// With the files so far.
+    /// The dataset, with the files added so far.
     pub dataset: Dataset,
     area: String,
 }
 
 impl Written {
-    /// Without files: `from` says what is written, `area` is the folder.
+    /// Starts an empty materialization of `from` in the directory `area`.
     pub fn new(from: &Dataset, area: &str) -> Self {
         let dataset = Dataset {
             source: Source::Sink,
@@ -367,12 +373,12 @@ impl Written {
         Ok(())
     }
 
-    /// Location of a file by its name.
+    /// Returns the location of the file `name`.
     pub fn location(&self, stores: &Stores, name: &str) -> Result<String, DataError> {
         stores.canonical(&format!("{}/{name}", self.area))
     }
 
-    /// Takes in the next file, which is there; rows of each of its row groups.
+    /// Appends a file that has already been written. `groups` holds the row count of each row group.
     pub fn file(&mut self, pinned: PinnedFile, groups: &[u64]) {
         let file = self.dataset.files.len() as u32;
         self.dataset.files.push(pinned);
@@ -384,24 +390,25 @@ impl Written {
     }
 }
 
-/// What says where rows stand.
+/// The columns that determine the canonical order of rows.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Placing {
-    /// Columns that identify a row; empty: all of them.
+    /// The columns that identify a row. If empty, all columns do.
     pub key: Vec<String>,
-    /// Column whose rows of one value stand side by side.
+    /// The query ID column. Rows with the same value are contiguous.
     #[serde(default)]
     pub query: Option<String>,
 }
 
 impl Placing {
-    /// As the dataset has it.
+    /// Returns the ordering of `dataset`.
     pub fn of(dataset: &Dataset) -> Self {
         Self { key: dataset.key.clone(), query: dataset.query.clone() }
     }
 
-    /// The hash whose top bits are a row's bucket: of its query, or its place.
+    /// Returns the hash whose top bits select each row's bucket: the hash of its query ID if there is one, and
+    /// otherwise of its key or content.
     pub fn buckets(&self, batch: &RecordBatch) -> Result<Vec<u128>, DataError> {
         match &self.query {
             Some(query) => ids_of(batch, query),

@@ -1,6 +1,8 @@
-//! Which segment a row belongs to, and of training rows which fold, before anything is fitted: by a salted hash of its id (of
-//! its query or group, where there are such), or by a column that says so. Inside a shard rows are then grouped by segment and
-//! fold, in canonical order in each.
+//! Train/validation/test splits and cross-validation folds.
+//!
+//! Rows are assigned before anything is fitted, either by a salted hash of the row ID (or of the row's query or group),
+//! or by the value of a column. Within a shard, rows are then grouped by split and fold, and retain their canonical
+//! order within each group.
 
 use arrow::array::{Array, ArrayRef, AsArray, TimestampNanosecondArray};
 use arrow::compute::cast;
@@ -16,72 +18,73 @@ use crate::features::distinct::distinct_texts;
 use crate::features::{FitError, Type};
 use crate::queries;
 
-/// How rows get their segment; the seed is settled.
+/// The rule that assigns rows to data splits, with its seed resolved.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SplitRule {
-    /// Every row trains.
+    /// All rows are training rows.
     None,
-    /// Every row measures: the model is there already.
+    /// All rows are test rows, because an existing model is evaluated.
     Test,
-    /// By a hash of the row id; fractions of all rows.
+    /// A random split by a hash of the row ID.
     Random {
-        /// Salt.
+        /// Salt of the hash.
         seed: u64,
-        /// Fraction for test.
+        /// Fraction of all rows in the test split.
         test: f64,
-        /// Fraction for validation.
+        /// Fraction of all rows in the validation split.
         validation: f64,
-        /// By a hash of this column instead: rows of a query, or of a group, stay together.
+        /// A column to hash instead of the row ID, so that the rows of a query or group stay together.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         query: Option<String>,
-        /// Folds that training rows are drawn into; 0: none.
+        /// Number of cross-validation folds, or 0 for none.
         #[serde(default, skip_serializing_if = "is_zero")]
         folds: u32,
         /// The folds of groups that are assigned instead of hashed.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         groups: GroupFolds,
     },
-    /// As random, the same shares of the rows of every class.
+    /// A stratified random split, which takes the same fraction of every class.
     Strata {
-        /// Salt.
+        /// Salt of the hash.
         seed: u64,
         /// The prepared column with the classes.
         column: String,
-        /// Folds that training rows are cut into; 0: none.
+        /// Number of cross-validation folds, or 0 for none.
         folds: u32,
-        /// The canonical text of each class, with the cells at which test, validation and every fold but the last end. Empty before
-        /// all rows are known: then all train.
+        /// The canonical string of each class, with the hash cells at which the test split, the validation split and
+        /// each fold but the last end. While this is empty (before the classes are counted), all rows are training
+        /// rows.
         cuts: Vec<(String, Vec<u32>)>,
     },
-    /// By the text of a column.
+    /// A split by the values of a string column.
     Column {
         /// The prepared column.
         column: String,
-        /// Text of train, validation and test rows, in this order.
+        /// The values that mark train, validation and test rows, in this order.
         values: [String; 3],
-        /// Validation rows train as well.
+        /// Whether validation rows are used for training too.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         joined: bool,
-        /// Folds that training rows are drawn into.
+        /// The cross-validation folds of the training rows.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         folds: Option<DrawnFolds>,
     },
-    /// By a time; rows between two segments are left out.
+    /// A split by time. Rows in the gap between two splits are excluded.
     Time {
         /// The prepared column.
         column: String,
-        /// Where the segments are.
+        /// The time range of each split.
         bounds: Bounds,
     },
 }
 
-/// Folds of a split that draws nothing else.
+/// Random cross-validation folds for a split by column.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DrawnFolds {
     seed: u64,
     count: u32,
-    /// Rows with one value of this column stay together; absent: each is drawn by its id.
+    /// Rows with the same value in this column share a fold. If `None`, each row is assigned by its ID.
     group: Option<String>,
     /// The folds of groups that are assigned instead of hashed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -92,20 +95,20 @@ fn is_zero(folds: &u32) -> bool {
     *folds == 0
 }
 
-/// Where each row stands.
+/// The split and fold of each row of a shard.
 pub(crate) struct Places {
-    /// Its segment.
+    /// The split of each row.
     pub segments: Vec<Segment>,
-    /// Whether it stands in none; empty where each has one.
+    /// Whether each row is excluded from all splits. Empty if no row is.
     pub left_out: Vec<bool>,
-    /// Its fold, which counts where it trains; empty where there are none.
+    /// The fold of each row, which is meaningful only for training rows. Empty if there are no folds.
     pub folds: Vec<u32>,
-    /// How many folds there are.
+    /// The number of folds.
     of: u32,
 }
 
 impl SplitRule {
-    /// The rule of a job.
+    /// Returns the split rule of `job`.
     pub fn of(job: &Job) -> SplitRule {
         match &job.split {
             None if job.model.is_some() => SplitRule::Test,
@@ -136,14 +139,14 @@ impl SplitRule {
             }
             Some(Split::Time(split)) => {
                 let column = split.column.clone().or_else(|| job.columns.time.clone()).unwrap_or_default();
-                // Before the times of the rows are known all train.
+                // Until the time boundaries are computed, all rows are training rows.
                 let all = Bounds { train: i64::MAX, validation: [i64::MAX; 2], test: [i64::MAX; 2] };
                 SplitRule::Time { column, bounds: split.bounds.unwrap_or(all) }
             }
         }
     }
 
-    /// The prepared column whose text says the segment.
+    /// Returns the string column that names each row's split, for a split by column.
     pub fn column(&self) -> Option<&str> {
         match self {
             SplitRule::Column { column, .. } => Some(column),
@@ -151,7 +154,8 @@ impl SplitRule {
         }
     }
 
-    /// The prepared column that the rule reads: what says the segment, or the query that is drawn for.
+    /// Returns the prepared column that the rule reads: the split, class or time column, or the query ID column that is
+    /// hashed.
     pub fn reads(&self) -> Option<&str> {
         match self {
             SplitRule::Random { query: Some(column), .. }
@@ -162,18 +166,18 @@ impl SplitRule {
         }
     }
 
-    /// What the column is read as; `None`: as it is.
+    /// Returns the type that the input column is converted to, or `None` if it is read as is.
     pub(crate) fn reads_as(&self) -> Option<Type> {
         self.column().map(|_| Type::Text)
     }
 
-    /// Whether the rule reads row ids.
+    /// Returns whether the rule reads row IDs.
     pub(crate) fn reads_row_ids(&self) -> bool {
         matches!(self, SplitRule::Random { query: None, .. } | SplitRule::Strata { .. })
             || matches!(self, SplitRule::Column { folds: Some(DrawnFolds { group: None, .. }), .. })
     }
 
-    /// The prepared column that folds are drawn by, where it is another than that of [`Self::reads`].
+    /// Returns the group column that determines the folds, if it differs from [`Self::input_column`].
     pub(crate) fn folds_by(&self) -> Option<&str> {
         match self {
             SplitRule::Column { folds: Some(folds), .. } => folds.group.as_deref(),
@@ -181,7 +185,7 @@ impl SplitRule {
         }
     }
 
-    /// The places with the folds of a split by column; `groups` is the column of [`Self::folds_by`].
+    /// Adds the folds of a split by column to `assignment`. `groups` holds the values of [`Self::fold_column`].
     pub(crate) fn with_folds(&self, places: Places, row_ids: &[u128], groups: Option<&ArrayRef>) -> Result<Places, FitError> {
         let SplitRule::Column { folds: Some(drawn), .. } = self else { return Ok(places) };
         let ids = groups.map(queries::ids).transpose().map_err(|e| FitError::Data(e.to_string()))?;
@@ -193,14 +197,15 @@ impl SplitRule {
         Ok(Places { folds, of: drawn.count, ..places })
     }
 
-    /// Where each of `rows` rows stands; `column` is the column that the rule reads, if it does.
+    /// Assigns each of `rows` rows to a split and fold. `column` holds the values of [`Self::input_column`], if there
+    /// is one.
     pub(crate) fn places(&self, rows: usize, row_ids: &[u128], column: Option<&ArrayRef>) -> Result<Places, FitError> {
         let segments = match (self, column) {
             (SplitRule::Random { seed, test, validation, query, folds, groups }, values) => {
                 let split = RandomSplit::new(*seed, *test, *validation);
                 let drawn = match (query, values) {
                     (Some(_), Some(values)) => &queries::ids(values).map_err(|e| FitError::Data(e.to_string()))?,
-                    (Some(query), None) => return Err(FitError::Data(format!("the split lacks its column `{query}`"))),
+                    (Some(query), None) => return Err(FitError::Data(format!("split column `{query}` is missing"))),
                     (None, _) => row_ids,
                 };
                 let (fold, of) = (Folds::new(*seed, "fold", *folds), *folds);
@@ -226,13 +231,13 @@ impl SplitRule {
         Ok(Places { segments, left_out: Vec::new(), folds: Vec::new(), of: 0 })
     }
 
-    /// Ids of rows that say their time, in a split by time.
+    /// For a split by time, returns row IDs that encode each row's timestamp.
     pub(crate) fn time_ids(&self, column: Option<&ArrayRef>) -> Result<Option<Vec<u128>>, FitError> {
         let (SplitRule::Time { column, .. }, Some(times)) = (self, column) else { return Ok(None) };
         Ok(Some(instants(column, times)?.values().iter().map(|time| time_id(*time)).collect()))
     }
 
-    /// Every value of the rule's column, checked over all rows at once.
+    /// Checks that the split column has only the expected values, given its value counts over all rows.
     pub(crate) fn judge(&self, seen: &Seen) -> Result<(), FitError> {
         let SplitRule::Column { column, values, .. } = self else { return Ok(()) };
         if seen.nulls > 0 {
@@ -245,7 +250,7 @@ impl SplitRule {
     }
 }
 
-/// The times of rows, nanoseconds since 1970.
+/// Converts a time column to nanoseconds since the Unix epoch, rejecting nulls.
 fn instants(column: &str, times: &ArrayRef) -> Result<TimestampNanosecondArray, FitError> {
     let cast = cast(times, &DataType::Timestamp(TimeUnit::Nanosecond, None));
     let times = cast.map_err(|source| FitError::Arrow { what: format!("read times of `{column}`"), source })?;
@@ -283,7 +288,7 @@ fn by_class(
     let place = |(code, id): (&u32, &u128)| -> Result<(Segment, u32), FitError> {
         let cuts = cuts.get(*code as usize).copied().flatten();
         let cuts = cuts.ok_or_else(|| {
-            FitError::Data(format!("the classes of split column `{column}` are not those that it was made for"))
+            FitError::Data(format!("split column `{column}` has a class that was not present when the stratified split was computed"))
         })?;
         let cell = draw.of(*id);
         let before = |cuts: &[u32]| cuts.iter().filter(|end| **end <= cell).count();
@@ -317,15 +322,15 @@ fn unknown(column: &str, values: &[String; 3], value: &str, rows: u64, of: u64) 
     ))
 }
 
-/// Rows of a shard in the order in which they are encoded.
+/// The permutation that groups a shard's rows by split and fold for encoding.
 pub(crate) struct Grouped {
-    /// Old row of every new one; `None` where nothing moves.
+    /// The original index of each row in the new order, or `None` if the order is unchanged.
     pub order: Option<Vec<u32>>,
-    /// Where they stand then.
+    /// The sizes of the splits and folds in the new order.
     pub frame: Frame,
 }
 
-/// Groups rows stably, as [`Frame`] says.
+/// Groups rows by split and fold with a stable sort, in the layout that [`Frame`] describes.
 pub(crate) fn group(places: &Places) -> Grouped {
     let segments = &places.segments;
     if places.of > 0 {
@@ -360,20 +365,21 @@ fn by_fold(places: &Places) -> Grouped {
     let [validation, test] = &others;
     let once = folds.concat();
     let frame = Frame { segments: [once.len(), validation.len(), test.len()], folds: folds.iter().map(Vec::len).collect() };
+    // Store all folds but the last a second time, so that the training rows for any held-out fold are contiguous.
     folds.pop();
     Grouped { order: Some([once, folds.concat(), others.concat()].concat()), frame }
 }
 
 impl Grouped {
-    /// Nothing moves, whatever the segments.
+    /// Returns the identity permutation, which ignores the splits.
     pub(crate) fn nothing(places: &Places) -> Self {
         Self { order: None, frame: Frame { segments: [places.segments.len(), 0, 0], folds: Vec::new() } }
     }
 
-    /// `value` of every row, in the new order.
+    /// Returns `value(row)` for every row, in the new order.
     pub(crate) fn pick<T: Clone>(&self, rows: usize, value: impl Fn(usize) -> T) -> Vec<T> {
         let Some(order) = &self.order else { return (0..rows).map(value).collect() };
-        // Folds that stand a second time are copied.
+        // Copy the repeated folds instead of computing them again.
         let (train, mut out) = (self.frame.segments[0], Vec::with_capacity(order.len()));
         out.extend(order[..train].iter().map(|row| value(*row as usize)));
         out.extend_from_within(..self.frame.folds.last().map_or(0, |last| train - last));
@@ -381,7 +387,7 @@ impl Grouped {
         out
     }
 
-    /// Values in the new order.
+    /// Reorders `values`.
     pub(crate) fn apply<T: Clone>(&self, values: Vec<T>) -> Vec<T> {
         match &self.order {
             None => values,
@@ -389,7 +395,7 @@ impl Grouped {
         }
     }
 
-    /// Sparse rows in the new order.
+    /// Reorders sparse rows in CSR form.
     pub(crate) fn apply_sparse(&self, offsets: &[u32], entries: &[(u32, f32)]) -> (Vec<u32>, Vec<(u32, f32)>) {
         let Some(order) = &self.order else { return (offsets.to_vec(), entries.to_vec()) };
         let mut moved = Vec::with_capacity(entries.len());
@@ -478,7 +484,7 @@ mod tests {
         let places = rule.places(40_000, &[], Some(&column)).unwrap();
         assert!(places.folds.chunks(4).all(|group| group.iter().all(|fold| *fold == group[0])));
         let frame = group(&places).frame;
-        // Of 8,000 groups 1,600 a fold, give or take five standard deviations.
+        // 8,000 training groups give 1,600 per fold, within five standard deviations.
         assert!(frame.folds.iter().all(|rows| rows.abs_diff(6_400) < 4 * 180), "{frame:?}");
     }
 

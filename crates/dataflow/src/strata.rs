@@ -1,4 +1,4 @@
-//! Splits that take the same share of every class: where the rows of each are cut.
+//! Stratified splits: computes the cut points that divide each class in the same proportions.
 
 use arrow::datatypes::Schema;
 use serde_json::{Value, json};
@@ -11,13 +11,13 @@ use crate::pipeline::FitRequest;
 use crate::roles;
 use crate::view::{Output, RowIds, Source, View};
 
-/// Most classes.
+/// Maximum number of classes.
 const MOST: u64 = 1_000;
 
-/// Where rows of a class are cut: the text of its value, and the cells.
+/// A class's canonical string, and the hash cells at which its rows are divided.
 pub type Cuts = (String, Vec<u32>);
 
-/// A look for where the classes of a column have to be cut for these ascending shares.
+/// Returns the request that computes each class's cut points for the ascending cumulative fractions `shares`.
 pub fn look(column: &str, prepared: &Schema, seed: u64, shares: &[f64]) -> FitRequest {
     let outputs = vec![Output { name: column.to_owned(), source: Source::Text(column.to_owned()) }];
     let view = View { outputs, row_ids: RowIds::OfRows, ..View::of(roles::columns(prepared).inputs()) };
@@ -26,17 +26,17 @@ pub fn look(column: &str, prepared: &Schema, seed: u64, shares: &[f64]) -> FitRe
     FitRequest { label: format!("look for classes of {column}"), view, program }
 }
 
-/// What such a look has found.
+/// Extracts the cut points from the result of [`cuts_request`].
 ///
 /// # Errors
-/// It is another program's result, rows have no class, or a numeric column has a value that is not an integer.
+/// Returns an error if the result is malformed, a row has no class, or a numeric column has a non-integer value.
 pub fn found(request: &FitRequest, result: Value) -> Result<Vec<Cuts>, FitError> {
     let found: StrataOutput = facts::read(&request.label, result)?;
     let column = request.view.outputs.first().map_or("", |output| output.name.as_str());
     if found.nulls > 0 {
         let rows = found.nulls + found.classes.iter().map(|class| class.rows).sum::<u64>();
         return Err(FitError::Data(format!(
-            "`{column}` is null in {} of {rows} rows: a stratified split needs a class for each",
+            "`{column}` is null in {} of {rows} rows: a stratified split needs a class for every row",
             found.nulls
         )));
     }

@@ -1,5 +1,6 @@
-//! What is learnt: a number, or one of two or of many classes. Classes are found over all rows before anything
-//! else, so that a job that cannot be learnt from ends at once.
+//! Target encoding and validation for regression, binary and multiclass tasks.
+//!
+//! The classes are determined from all rows before anything is fitted, so a job with an unusable target fails early.
 
 use std::collections::HashMap;
 
@@ -17,44 +18,44 @@ use crate::features::kinds::numbers;
 use crate::features::render::{each_text, float};
 use crate::features::{FitError, Type};
 
-/// Most classes of a target.
+/// Maximum number of classes in a target.
 pub const MOST_CLASSES: u64 = 1_000;
-/// Classes that a message names.
+/// Maximum number of classes listed in a message.
 const NAMED: usize = 5;
 
-/// The target column and how it becomes a number.
+/// The target column and its numeric encoding.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TargetSpec {
     /// The prepared column.
     pub column: String,
-    /// Its type.
+    /// The column's type.
     pub data_type: Type,
-    /// How values are read.
+    /// The encoding of the values.
     pub kind: TargetKind,
 }
 
-/// How target values become numbers.
+/// The numeric encoding of target values.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TargetKind {
     /// The value itself; booleans are 0 and 1.
     Number,
-    /// 1 for the positive class, 0 for the other; classes by canonical text.
+    /// 1 for the positive class and 0 for the negative one. Classes are identified by their canonical strings.
     Binary {
         /// The class that is 0.
         negative: String,
         /// The class that is 1.
         positive: String,
     },
-    /// The class's place, from 0; classes by canonical text.
+    /// The zero-based class index. Classes are identified by their canonical strings.
     Multiclass {
-        /// Numbers ascending, text bytewise.
+        /// The classes, with numbers in ascending order and strings in byte order.
         values: Vec<String>,
     },
 }
 
 impl TargetSpec {
-    /// Names of the classes (negative and positive, or all of many); empty for numbers.
+    /// Returns the class names in index order, or an empty list for a numeric target.
     pub fn classes(&self) -> Vec<String> {
         match &self.kind {
             TargetKind::Number => Vec::new(),
@@ -63,7 +64,8 @@ impl TargetSpec {
         }
     }
 
-    /// Values as numbers. `array` has the type of the spec. A null or an unknown class is an error.
+    /// Encodes target values as numbers. `array` must have the type `data_type`. A null or an unknown class is an
+    /// error.
     pub(crate) fn read(&self, array: &ArrayRef) -> Result<Vec<f64>, FitError> {
         let out = match &self.kind {
             TargetKind::Number => numbers(array, self.data_type),
@@ -74,7 +76,7 @@ impl TargetSpec {
             )?,
             TargetKind::Multiclass { values } => {
                 let places: HashMap<&str, f64> = values.iter().enumerate().map(|(i, v)| (v.as_str(), i as f64)).collect();
-                self.classify(array, |text| places.get(text).copied(), || format!("no class of the model: {}", some_of(values)))?
+                self.classify(array, |text| places.get(text).copied(), || format!("not one of the model's classes: {}", some_of(values)))?
             }
         };
         match out.iter().filter(|v| v.is_nan()).count() {
@@ -83,7 +85,7 @@ impl TargetSpec {
         }
     }
 
-    /// The number of each row's class; NaN for nulls. `what` says of an unknown value what it is.
+    /// Returns each row's class index, with NaN for nulls. `what` completes the error message for an unknown value.
     fn classify(
         &self,
         array: &ArrayRef,
@@ -106,28 +108,28 @@ impl TargetSpec {
     }
 }
 
-/// The first values and how many more.
+/// Formats the first few values, followed by the number of remaining ones.
 fn some_of(values: &[String]) -> String {
     let shown = values.iter().take(NAMED).map(|v| format!("`{v}`")).collect::<Vec<_>>().join(", ");
     if values.len() > NAMED { format!("{shown} and {} more", values.len() - NAMED) } else { shown }
 }
 
-/// What the models of what is trained predict.
+/// Returns the task of the model that `train` produces.
 fn task(train: &Train) -> Option<Task> {
     registry::task(&train.algorithm, &train.params)
 }
 
-/// Whether what is trained learns many classes.
+/// Returns whether `train` is multiclass classification.
 pub(crate) fn is_multiclass(train: &Train) -> bool {
     task(train) == Some(Task::Multiclass)
 }
 
-/// Whether what is trained learns classes, two or many.
+/// Returns whether `train` is binary or multiclass classification.
 pub(crate) fn is_classifier(train: &Train) -> bool {
     matches!(task(train), Some(Task::Binary | Task::Multiclass))
 }
 
-/// Whether the target is one of classes; `None` where there is none to learn or to measure by.
+/// Returns whether the target holds class labels, or `None` if no target is used for training or evaluation.
 pub(crate) fn kind_of(job: &Job) -> Option<bool> {
     let train = job.train.as_ref()?;
     match task(train)? {
@@ -137,19 +139,19 @@ pub(crate) fn kind_of(job: &Job) -> Option<bool> {
     }
 }
 
-/// Whether what is trained learns without a target.
+/// Returns whether `train` is unsupervised.
 pub(crate) fn is_free(train: &Train) -> bool {
     task(train).is_some_and(|task| !task.facts().learns_target)
 }
 
-/// Roles that say how to learn a target say nothing where none is learnt.
+/// Rejects the weight and offset roles where an unsupervised learner cannot use them.
 fn refuse_roles(job: &Job, train: &Train, errors: &mut Vec<JobError>) {
     let weight = job.columns.weight.as_ref().filter(|_| task(train) == Some(Task::Anomaly));
     let offset = job.columns.offset.as_ref();
-    let roles = [("weight", weight, "draws every row alike"), ("offset", offset, "has no score to add to")];
+    let roles = [("weight", weight, "samples all rows uniformly"), ("offset", offset, "has no linear predictor")];
     for (role, _, why) in roles.into_iter().filter(|(_, column, _)| column.is_some()) {
-        let error = JobError::at(format!("columns.{role}"), format!("{} {why}: it takes no {role}", train.algorithm));
-        errors.push(error.hint(format!("remove `columns.{role}`; `columns.ignore` keeps the column from being a feature")));
+        let error = JobError::at(format!("columns.{role}"), format!("{} {why}, so it takes no {role}", train.algorithm));
+        errors.push(error.hint(format!("remove `columns.{role}`, and list the column in `columns.ignore` to exclude it from the features")));
     }
 }
 
@@ -196,7 +198,7 @@ pub(crate) fn validate(job: &Job, frame: &Frame, errors: &mut Vec<JobError>) {
             return;
         }
         let error = JobError::at(path, format!("{} needs a target", train.algorithm));
-        errors.push(error.hint("name the column that is to be learnt"));
+        errors.push(error.hint("name the column to predict"));
         return;
     };
     if task(train) == Some(Task::Cluster) {
@@ -206,35 +208,36 @@ pub(crate) fn validate(job: &Job, frame: &Frame, errors: &mut Vec<JobError>) {
     let ranks = registry::task(&train.algorithm, &train.params) == Some(Task::Ranking);
     if ranks && job.columns.query.is_none() {
         let error =
-            JobError::at("columns.query", format!("{} ranks rows within queries and needs their column", train.algorithm));
-        errors.push(error.hint("name the column that says which rows belong to one query"));
+            JobError::at("columns.query", format!("{} ranks rows within queries and needs a query ID column", train.algorithm));
+        errors.push(error.hint("name the column that groups rows into queries"));
     }
     if job.columns.positive.is_some() && (!classifier || is_multiclass(train)) {
         let (what, hint) = match classifier {
-            true => ("many classes here, none of which is positive", "remove it, or learn two classes: `task: binary`"),
+            true => ("a multiclass target here, which has no positive class", "remove it, or use `task: binary`"),
             false => {
-                ("numbers here and has no positive class", "remove it, or learn classes: an algorithm or objective for them")
+                ("a numeric target here, which has no positive class", "remove it, or use a classification algorithm or objective")
             }
         };
         errors.push(JobError::at("columns.positive", format!("{} learns {what}", train.algorithm)).hint(hint));
     }
     if job.columns.offset.is_some() && is_multiclass(train) {
-        let error = JobError::at("columns.offset", format!("{} learns many classes here and takes no offset", train.algorithm));
+        let error = JobError::at("columns.offset", format!("{} does not support an offset for multiclass targets", train.algorithm));
         errors.push(error.hint("remove it"));
     }
     let Some(col) = frame.get(name) else { return };
     let fits = |ty: Type| ty.is_numeric_feature() || (classifier && ty == Type::Text);
     if !col.ty().is_some_and(fits) {
         let takes = if classifier { "text, bool or numeric" } else { "numeric" };
-        let message = format!("column `{name}` is {}; the target of {} is {takes}", col.kind.name(), train.algorithm);
+        let message = format!("column `{name}` is {}; the target of {} must be {takes}", col.kind.name(), train.algorithm);
         errors.push(JobError::at(path, message).hint("cast it in `prepare`, or name another column"));
     }
 }
 
-/// Advice to who has more classes than a target may have.
+/// The hint for a target with more than `MAX_CLASSES` classes.
 pub(crate) const TOO_MANY: &str = "a target has at most so many classes; group rare ones in `prepare`, or learn numbers: another `task`, `objective` or algorithm";
 
-/// The classes of a target from its vocabulary over all rows: two, or with `many` two and more.
+/// Determines the target's classes from its value counts over all rows. There must be exactly two, or at least two if
+/// `multiclass` is set.
 pub(crate) fn classes(ty: Type, seen: &Seen, positive: Option<&Value>, many: bool) -> Result<TargetKind, FitError> {
     let name = &seen.name;
     if seen.nulls > 0 {
@@ -242,7 +245,7 @@ pub(crate) fn classes(ty: Type, seen: &Seen, positive: Option<&Value>, many: boo
     }
     let values: Vec<&str> = seen.values.iter().map(|(v, _)| v.as_str()).collect();
     if let [only] = values[..] {
-        let message = format!("target `{name}` has the single class `{only}` in all {} rows; nothing can be learnt", seen.rows);
+        let message = format!("target `{name}` has the single class `{only}` in all {} rows; training needs at least two classes", seen.rows);
         return Err(FitError::Data(message));
     }
     if many {
@@ -251,8 +254,8 @@ pub(crate) fn classes(ty: Type, seen: &Seen, positive: Option<&Value>, many: boo
     let [first, second] = values[..] else {
         let learners = ALGORITHMS.iter().filter(|e| e.tasks.contains(&Task::Multiclass)).map(|e| e.name);
         let learners = learners.collect::<Vec<_>>().join(", ");
-        let advice = format!("write `task: multiclass` (of {learners}), or make it binary in `prepare`");
-        return Err(FitError::Data(format!("target `{name}` has {} values, two are learnt here; {advice}", values.len())));
+        let advice = format!("set `task: multiclass` (supported by {learners}), or make it binary in `prepare`");
+        return Err(FitError::Data(format!("target `{name}` has {} values, but binary classification needs two; {advice}", values.len())));
     };
     let binary = |negative: &str, positive: &str| TargetKind::Binary { negative: negative.into(), positive: positive.into() };
     match positive.map(text_of) {
@@ -263,15 +266,15 @@ pub(crate) fn classes(ty: Type, seen: &Seen, positive: Option<&Value>, many: boo
             .into()),
         None if ty == Type::Bool || (ty.is_number() && (first, second) == ("0", "1")) => Ok(binary(first, second)),
         None => Err(JobError::at("columns.positive", format!("target `{name}` has the values `{first}` and `{second}`"))
-            .hint(format!("say which one is the positive class, for example positive: {second}"))
+            .hint(format!("specify the positive class, for example positive: {second}"))
             .into()),
     }
 }
 
-/// Classes in the order in which they are numbered, which their values alone decide.
+/// Sorts the classes into index order, which depends only on their values.
 fn in_order(ty: Type, name: &str, values: &[&str]) -> Result<Vec<String>, FitError> {
     if !ty.is_number() {
-        // The vocabulary is in this order; it is said once more, for numbers of classes stand in models.
+        // The vocabulary is already sorted. Sort again anyway, because class indices are stored in models.
         let mut values = values.to_vec();
         values.sort_unstable();
         return Ok(values.into_iter().map(str::to_owned).collect());
@@ -279,7 +282,7 @@ fn in_order(ty: Type, name: &str, values: &[&str]) -> Result<Vec<String>, FitErr
     let whole = |value: &&str| match value.parse::<i128>() {
         Ok(number) => Ok((number, (*value).to_owned())),
         Err(_) => Err(FitError::Data(format!(
-            "target `{name}` has the value `{value}`; classes are text, truth values or whole numbers: cast it in `prepare`, or learn numbers"
+            "target `{name}` has the value `{value}`; class labels must be strings, booleans or integers: cast it in `prepare`, or train a regression model"
         ))),
     };
     let mut numbers = values.iter().map(whole).collect::<Result<Vec<_>, _>>()?;
@@ -295,7 +298,7 @@ fn text_of(value: &Value) -> String {
     }
 }
 
-/// The one message for null targets.
+/// Returns the error for a target with nulls.
 pub(crate) fn null_error(column: &str, nulls: u64, rows: u64) -> FitError {
     FitError::Data(format!("target `{column}` has {nulls} nulls in {rows} rows; remove these rows in `prepare`"))
 }
@@ -334,10 +337,10 @@ mod tests {
 
     #[test]
     fn others_are_refused() {
-        check(Type::Text, &["0", "1"], None, Err("say which one is the positive class"));
+        check(Type::Text, &["0", "1"], None, Err("specify the positive class"));
         check(Type::Int(64), &["1", "2"], None, Err("has the values `1` and `2`"));
         check(Type::Int(64), &["1"], None, Err("single class `1` in all 10 rows"));
-        check(Type::Int(64), &["0", "1", "2"], None, Err("has 3 values, two are learnt here; write `task: multiclass`"));
+        check(Type::Int(64), &["0", "1", "2"], None, Err("has 3 values, but binary classification needs two; set `task: multiclass`"));
         check(Type::Text, &["no", "yes"], Some("maybe".into()), Err("has no value `maybe`"));
     }
 
@@ -364,7 +367,7 @@ mod tests {
         check_many(Type::Text, &["10", "9", "Zürich", "a"], Ok(&["10", "9", "Zürich", "a"]));
         check_many(Type::Bool, &["false", "true"], Ok(&["false", "true"]));
         check_many(Type::Text, &["a"], Err("single class `a`"));
-        check_many(Type::Float64, &["0.5", "1"], Err("has the value `0.5`; classes are text, truth values or whole numbers"));
+        check_many(Type::Float64, &["0.5", "1"], Err("has the value `0.5`; class labels must be strings, booleans or integers"));
         check_many(Type::Float64, &["0", "inf"], Err("has the value `inf`"));
     }
 
@@ -377,7 +380,7 @@ mod tests {
             spec.read(&array).map_err(|e| e.to_string())
         };
         assert_eq!(read(vec![Some("g"), Some("a"), Some("c")]), Ok(vec![6.0, 0.0, 2.0]));
-        let unknown = "target `y` has the value `z`, which is no class of the model: `a`, `b`, `c`, `d`, `e` and 2 more";
+        let unknown = "target `y` has the value `z`, which is not one of the model's classes: `a`, `b`, `c`, `d`, `e` and 2 more";
         assert_eq!(read(vec![Some("a"), Some("z"), Some("y")]), Err(unknown.into()));
         assert!(read(vec![Some("a"), None]).is_err_and(|e| e.contains("target `y` has 1 nulls in 2 rows")));
     }

@@ -1,4 +1,4 @@
-//! When rows are: times of a column below which so many rows lie.
+//! Quantiles of a date or timestamp column, for splits by time and look-ahead checks.
 
 use arrow::datatypes::Schema;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use crate::view::{Output, Source, View};
 
 const DAY_NS: i64 = 86_400_000_000_000;
 
-/// A look for the times of a column of dates or times at these shares of the rows.
+/// Returns the request that computes the given quantiles of a date or timestamp column.
 pub fn look(column: &str, prepared: &Schema, shares: &[f64]) -> FitRequest {
     let outputs = vec![Output { name: column.to_owned(), source: Source::Number(column.to_owned()) }];
     let view = View { outputs, ..View::of(roles::columns(prepared).inputs()) };
@@ -21,10 +21,10 @@ pub fn look(column: &str, prepared: &Schema, shares: &[f64]) -> FitRequest {
     FitRequest { label: format!("look for times of {column}"), view, program }
 }
 
-/// What such a look has found, nanoseconds since 1970.
+/// Extracts the quantiles from the result of [`quantiles_request`], in nanoseconds since the Unix epoch.
 ///
 /// # Errors
-/// It is another program's result, or rows have no time.
+/// Returns an error if the result is malformed or the column has nulls.
 pub fn found(request: &FitRequest, result: Value) -> Result<Vec<i64>, FitError> {
     let found: QuantilesOutput = facts::read(&request.label, result)?;
     let mut times = Vec::new();
@@ -32,7 +32,7 @@ pub fn found(request: &FitRequest, result: Value) -> Result<Vec<i64>, FitError> 
         if column.missing > 0 {
             let rows = column.values + column.missing;
             return Err(FitError::Data(format!(
-                "`{}` is null in {} of {rows} rows: each needs its time",
+                "`{}` is null in {} of {rows} rows: every row needs a time",
                 column.name, column.missing
             )));
         }

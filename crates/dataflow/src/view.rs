@@ -1,5 +1,7 @@
-//! How prepared rows become an encoded shard: which fitted steps apply, which columns come out and how,
-//! and where rows stand. A view is data: it travels to every worker, which compiles it once.
+//! Encoding specifications (views), which describe how prepared rows become an encoded shard.
+//!
+//! A view lists the fitted steps to apply, the output columns and their encodings, and the split. It is plain data that
+//! is sent to every worker and compiled once there.
 
 mod beside;
 mod compiled;
@@ -27,7 +29,7 @@ use crate::features::{FitError, FittedStep, Type};
 use crate::split::SplitRule;
 use crate::target::TargetSpec;
 
-/// A view of prepared rows.
+/// Specifies how prepared rows are encoded for a learner, statistic or metric.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct View {
     /// Prepared columns that steps and outputs may read, with the type they are read as.
@@ -36,7 +38,7 @@ pub struct View {
     pub steps: Vec<FittedStep>,
     /// Columns of the encoded shard.
     pub outputs: Vec<Output>,
-    /// What is learnt.
+    /// The target, if there is one.
     pub target: Option<TargetSpec>,
     /// Applied to the target in views that train. Views that evaluate read the target as it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -45,64 +47,64 @@ pub struct View {
     pub weight: Option<String>,
     /// Prepared column with offsets.
     pub offset: Option<String>,
-    /// Prepared column that says which rows are of one query; their rows stand side by side.
+    /// The query ID column for ranking. The rows of each query are contiguous.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub query: Option<String>,
-    /// Where rows stand.
+    /// The rule that assigns rows to splits.
     pub split: SplitRule,
-    /// The fold of training rows that validates and does not train, as [`sheaf_learn::shard::Frame::seen`] has it.
+    /// The cross-validation fold that is used for validation instead of training.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_out: Option<u32>,
-    /// Only rows for which this SQL condition over prepared columns is true.
+    /// An SQL predicate over prepared columns. Only matching rows are encoded.
     pub filter: Option<String>,
-    /// Values of the parameters that conditions use.
+    /// Values of the parameters that predicates use.
     pub params: BTreeMap<String, Param>,
-    /// Which row ids the shard carries.
+    /// The row IDs to include in the shard.
     pub row_ids: RowIds,
 }
 
 /// A column of the encoded shard.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Output {
-    /// Its name in the schema.
+    /// The column's name in the schema.
     pub name: String,
-    /// Where its values come from.
+    /// The source of the column's values.
     pub source: Source,
 }
 
-/// Where the values of an output come from.
+/// The source of an output column's values.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Source {
-    /// The feature of that name as the steps leave it; trailing affine steps are left to kernels.
+    /// The feature of the same name after all steps. Trailing affine steps are folded into the kernels.
     Feature,
     /// A column as numbers, with every step applied; dates are days, timestamps nanoseconds.
     Number(String),
-    /// A column as canonical text.
+    /// A column as canonical strings.
     Text(String),
-    /// A column as canonical text, of which long ones are shortened: for a look that no fit shares.
+    /// A column as canonical strings, with long values shortened. Used for profiles and examples, but not for fitting.
     Glimpse(String),
-    /// Something of the prepared rows that no step changes.
+    /// An auxiliary column, computed from the prepared rows without any steps.
     Beside(Beside),
-    /// 1 or 0 per row.
+    /// An indicator that is 1 or 0 in each row.
     Flag {
-        /// What makes it 1.
+        /// The test that sets the indicator to 1.
         test: Test,
-        /// Only where this SQL condition over prepared columns is true.
+        /// An SQL predicate over prepared columns that must hold as well.
         filter: Option<String>,
     },
 }
 
 pub use sheaf_job::checks::Test;
 
-/// Which row ids an encoded shard carries.
+/// The row IDs that an encoded shard includes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RowIds {
-    /// None.
+    /// No row IDs.
     #[default]
     Without,
-    /// Those of the prepared rows.
+    /// The IDs of the prepared rows.
     OfRows,
     /// The hash of these columns' values. A row with a null in one of them is left out.
     OfColumns(Vec<String>),
@@ -111,7 +113,7 @@ pub enum RowIds {
 }
 
 impl View {
-    /// A view of columns without steps, roles or row ids: every row, training segment.
+    /// Returns a specification without steps, outputs, roles or row IDs, in which every row is a training row.
     pub(crate) fn of(columns: Vec<(String, Type)>) -> View {
         View {
             columns,
@@ -130,7 +132,8 @@ impl View {
         }
     }
 
-    /// What training and metrics read: the pipeline's features with target, weight, offset, query and split.
+    /// Returns the specification for training and evaluation: the pipeline's features with target, weight, offset,
+    /// query ID and split.
     pub fn features(job: &Job, pipeline: &Pipeline) -> View {
         View {
             target: pipeline.target.clone(),
@@ -147,7 +150,7 @@ impl View {
         View { target_transform: job.columns.target_transform, ..self }
     }
 
-    /// What prediction reads: the pipeline's features, and the offset if there is one.
+    /// Returns the specification for prediction: the pipeline's features, and the offset if there is one.
     pub fn scoring(pipeline: &Pipeline) -> View {
         let outputs = pipeline.schema.features.iter();
         View {
@@ -158,7 +161,7 @@ impl View {
         }
     }
 
-    /// Prepared columns that the view reads, sorted by name.
+    /// Returns the prepared columns that are read, sorted by name.
     pub fn inputs(&self) -> Vec<String> {
         let (ops, mut out) = self.lowered();
         out.extend(self.group(&ops).map(String::from));
@@ -175,7 +178,7 @@ impl View {
         out.into_iter().collect()
     }
 
-    /// Returns the column that takes the place of row ids, where the folds of an encoder are counted or applied.
+    /// Returns the group column that replaces row IDs when a target encoder's folds are fitted or applied.
     fn group<'a>(&'a self, ops: &'a [Typed]) -> Option<&'a str> {
         match &self.row_ids {
             RowIds::OfGroups(column) => Some(column),
@@ -183,7 +186,7 @@ impl View {
         }
     }
 
-    /// The SQL conditions over prepared columns that it looks at.
+    /// Returns all SQL predicates that are evaluated over prepared columns.
     pub(crate) fn conditions(&self) -> impl Iterator<Item = &str> {
         let flags = self.outputs.iter().filter_map(|output| match &output.source {
             Source::Flag { test, filter } => Some((test, filter)),
@@ -200,7 +203,7 @@ impl View {
         self.outputs.iter().filter_map(|output| if let Source::Beside(beside) = &output.source { Some(beside) } else { None })
     }
 
-    /// Adds a column behind the others, unless it is there; gives its place.
+    /// Appends an auxiliary column unless it is already present, and returns its index.
     pub fn add(&mut self, beside: Beside) -> usize {
         let output = Output { name: beside.name(), source: Source::Beside(beside) };
         self.outputs.iter().position(|known| *known == output).unwrap_or_else(|| {
@@ -209,7 +212,7 @@ impl View {
         })
     }
 
-    /// Whether the view reads the ids of prepared rows.
+    /// Returns whether the IDs of the prepared rows are read.
     pub(crate) fn reads_row_ids(&self) -> bool {
         self.row_ids == RowIds::OfRows
             || self.beside().any(|beside| *beside == Beside::Lot(None))
@@ -217,7 +220,7 @@ impl View {
             || run::tell_training_rows(&self.lowered().0)
     }
 
-    /// The schema of the shards that the view makes.
+    /// Returns the schema of the encoded shards.
     pub fn schema(&self) -> Schema {
         let traced: BTreeMap<String, Feature> = self.traced().0.into_iter().map(|f| (f.name.clone(), f)).collect();
         let feature = |output: &Output| match &output.source {
@@ -231,12 +234,12 @@ impl View {
         Schema { features: self.outputs.iter().map(feature).collect(), classes }
     }
 
-    /// Ready to encode shards of prepared rows. `prepared`: the columns of the batches that will come.
+    /// Compiles the specification for batches with the schema `prepared`.
     pub fn compile(&self, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledView, FitError> {
         CompiledView::new(self, prepared, session)
     }
 
-    /// Features as the steps leave them, and the affine changes that kernels apply.
+    /// Returns the output features, and the affine operations that are folded into the kernels.
     fn traced(&self) -> (Vec<Feature>, Folded) {
         let trail = Trail::of(&self.steps);
         let traced = self.outputs.iter().filter(|o| o.source == Source::Feature).map(|o| trail.follow(&o.name));
@@ -244,7 +247,7 @@ impl View {
         (features, folded.into_iter().flatten().collect())
     }
 
-    /// Operations that the outputs need, and the prepared columns they start from.
+    /// Returns the operations that the outputs need, and the prepared columns that these read.
     pub(crate) fn lowered(&self) -> (Vec<Typed>, BTreeSet<String>) {
         let all = run::lower(&self.steps, &self.columns, &self.traced().1);
         all.only(self.outputs.iter().filter_map(Output::column).map(String::from))
@@ -252,7 +255,7 @@ impl View {
 }
 
 impl Output {
-    /// The column after the steps that the output reads.
+    /// Returns the transformed column that the output reads.
     fn column(&self) -> Option<&str> {
         match &self.source {
             Source::Feature => Some(&self.name),

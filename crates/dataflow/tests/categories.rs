@@ -1,4 +1,4 @@
-//! A learner of trees takes text, declared codes and missing values as they are; its task follows from its parameters.
+//! Native categorical and missing value support in tree learners, and inference of the task from their parameters.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use sheaf_learn::shard::{Column, FeatureKind};
 
 const ROWS: usize = 300;
 
-/// `city` and `amount` have nulls; `zone` is a code; `city` holds a value only where no row trains.
+/// Returns test rows. `city` and `amount` have nulls, `zone` is an integer category, and one `city` occurs only in the
+/// test split.
 fn batch() -> RecordBatch {
     let part = (0..ROWS).map(|i| Some(if i % 10 == 9 { "test" } else { "train" }));
     let city = |i: usize| if i % 10 == 9 { "Ulm" } else { ["Zürich", "Bern", "Oslo"][i % 3] };
@@ -52,10 +53,10 @@ fn text_and_codes_become_indices_of_their_values() {
     };
     assert!(amount[0].is_nan() && city[0] == 2 && city[3] == u32::MAX, "a null is missing");
     let test = encoded[0].bounds[2];
-    assert!(city[test..].iter().all(|slot| *slot == u32::MAX), "what no training row has is missing too");
+    assert!(city[test..].iter().all(|slot| *slot == u32::MAX), "a category unseen in training is missing too");
     let uses = Fitting::new(&job, &batch().schema()).unwrap().roles();
     let why = |name: &str| uses.iter().find(|u| u.name == name).unwrap().why.clone();
-    assert_eq!((why("city"), why("zone")), ("feature, taken as a category".into(), "feature, taken as a category".into()));
+    assert_eq!((why("city"), why("zone")), ("feature, treated as categorical".into(), "feature, treated as categorical".into()));
 }
 
 #[test]

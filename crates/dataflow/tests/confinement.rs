@@ -1,5 +1,5 @@
-//! Nothing outside the configured folders and prefixes is reached: not by a table's path, not by SQL, not by a
-//! link, not through DataFusion.
+//! Path confinement: table paths, SQL, symlinks and DataFusion cannot reach anything outside the configured directories
+//! and prefixes.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::os::unix::fs::symlink;
@@ -52,7 +52,7 @@ async fn locations_outside_are_denied() {
     }
     for location in [format!("{inside}/x.parquet"), format!("file://{inside}/x.parquet"), "s3://bucket/mine/x".into()]
         .into_iter()
-        // Folders of partitions.
+        // Partition directories may contain escaped slashes.
         .chain([format!("{inside}/by=a%2Fb/x.parquet"), "s3://bucket/mine/by=a%2Fb/x".into()])
     {
         stores.resolve(&location).unwrap();
@@ -72,7 +72,7 @@ async fn links_out_of_a_folder_are_denied() {
         let result = folder.stores.resolve(&folder.location(name));
         assert!(matches!(result, Err(DataError::Denied { .. })), "{name}: {result:?}");
     }
-    // A link among the files of a table ends the listing; it is not followed and not left out silently.
+    // An escaping symlink among a table's files fails the listing. It is neither followed nor silently skipped.
     symlink(outside.path(), folder.path("data/more")).unwrap();
     for path in ["data", "data/**/*.parquet", "*/*/*.parquet"] {
         let error = plan_error(&folder, &folder.job(path, json!({}))).await;
@@ -80,7 +80,7 @@ async fn links_out_of_a_folder_are_denied() {
         assert_eq!(error.path, "tables.t");
         assert!(error.message.contains("outside") || error.message.contains("leads out"), "{error}");
     }
-    // A link that the table cannot mean does not matter.
+    // A symlink that does not match the table's pattern is ignored.
     assert_eq!(ready(&folder, &folder.job("data/*.parquet", json!({}))).await.rows(), 5);
     // A link that stays inside is fine.
     std::fs::remove_file(folder.path("data/more")).unwrap();
@@ -128,7 +128,7 @@ async fn row_ids_come_from_names_as_given_and_in_their_order() {
     };
     let (one, two) = (ids_of(["a", "b"]).await, ids_of(["b", "a"]).await);
     assert_eq!(one, two);
-    assert!(one[0].len() >= 10, "a folder that is reached by two ways is read twice: {}", one[0].len());
+    assert!(one[0].len() >= 10, "a directory reachable through two symlinks is read twice: {}", one[0].len());
     let [_, today, other, real] = one.as_slice() else { panic!() };
     assert!(today != real && today != other && other != real, "a symlink has its own name");
 }

@@ -1,5 +1,5 @@
-//! Canonical shards: they equal a plain read, whatever ranges they are read in; files are pinned; what is
-//! materialised depends on the rows alone.
+//! Canonical shards: they match a plain DataFusion read for any shard range, files are pinned, and materialized output
+//! depends only on the rows.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::io::{Seek, Write};
@@ -24,7 +24,7 @@ const QUERY: &str = "SELECT id, amount * 2 + 1 AS twice, upper(category) AS cate
      extract(hour FROM at) AS hour, CASE WHEN amount < 0 THEN 'low' ELSE category END AS kind \
      FROM t WHERE id >= 701 AND (category = 'c1' OR amount > 3.5)";
 
-/// The same query in a plain session over each file in path order, cast to the prepared types.
+/// Runs `query` in a plain DataFusion session over each file in path order, and casts the result to the prepared types.
 async fn plain(folder: &Folder, dataset: &Dataset, query: &str) -> RecordBatch {
     let mut batches = Vec::new();
     for file in &dataset.files {
@@ -119,7 +119,7 @@ async fn row_ids_are_physical_or_keyed_and_know_no_shards() {
     let first = &physical.files[0];
     assert_eq!(first.path, "a/deep/part-1.parquet");
     assert_eq!(shards[0].row_ids[0], hash::physical_row_id("t", &first.path, 0));
-    // The second file has row groups of 512 rows; its row 600 stands in the second of them.
+    // The second file has row groups of 512 rows, so its row 600 is in the second one.
     assert_eq!(ids(&shards)[1 + 600], hash::physical_row_id("t", "a/deep/part-3.parquet", 600));
     let other = ready(&folder, &folder.job("data", json!({"shard_rows": 1536}))).await;
     assert_eq!(ids(&shards), ids(&read_all(&other, &folder.stores).await));
@@ -139,7 +139,7 @@ async fn row_ids_are_physical_or_keyed_and_know_no_shards() {
     assert_eq!(distinct.len() as i64, rows);
 }
 
-/// Rewrites bytes in the middle of a file and makes sure that its time of change shows it.
+/// Overwrites bytes in the middle of a file and advances its modification time.
 fn rewrite(path: &std::path::Path) {
     let mut file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
     file.seek(std::io::SeekFrom::Start(1000)).unwrap();
@@ -177,7 +177,7 @@ async fn a_file_that_is_replaced_or_removed_is_seen() {
         let (path, copy) = (folder.path("data/b/part-0.parquet"), folder.path("copy.parquet"));
         let changed = std::fs::metadata(&path).unwrap().modified().unwrap();
         if replace {
-            // The same bytes and time, another file.
+            // A different file with the same bytes and modification time.
             std::fs::copy(&path, &copy).unwrap();
             std::fs::File::options().write(true).open(&copy).unwrap().set_modified(changed).unwrap();
             std::fs::rename(&copy, &path).unwrap();
@@ -189,7 +189,7 @@ async fn a_file_that_is_replaced_or_removed_is_seen() {
     }
 }
 
-/// Shards of a job over `data` that needs materialising.
+/// Plans and materializes a job over `table`, and returns its dataset and shards.
 async fn written(folder: &Folder, table: &str, more: Value) -> (Dataset, Vec<sheaf_dataflow::prepared::PreparedShard>) {
     let planned = plan::plan(&folder.job(table, more), &folder.stores, NOW_NS).await.unwrap();
     let fingerprint = planned.dataset.fingerprint();
@@ -203,7 +203,7 @@ async fn written(folder: &Folder, table: &str, more: Value) -> (Dataset, Vec<she
 async fn a_filter_that_keeps_little_is_written_once_whatever_the_layout() {
     let folder = Folder::new();
     let rows_written = write_table(&folder, "data");
-    // The same rows in other files, backwards, some of them twice as small.
+    // Write the same rows in reverse order, with different file and row group sizes.
     let mut start = rows_written;
     for i in 0.. {
         let count = (500 + 700 * (i % 3)).min(start);
@@ -220,7 +220,7 @@ async fn a_filter_that_keeps_little_is_written_once_whatever_the_layout() {
     assert!(dataset.boundaries().len() == dataset.units.len());
     assert_eq!(shards, other);
     let distinct: std::collections::BTreeSet<_> = ids(&shards).into_iter().collect();
-    assert_eq!(distinct.len() as u64, dataset.rows(), "equal rows are told apart");
+    assert_eq!(distinct.len() as u64, dataset.rows(), "identical rows have distinct IDs");
 }
 
 fn csv(folder: &Folder, name: &str, rows: impl IntoIterator<Item = i64>) {
@@ -244,7 +244,7 @@ fn with_null(folder: &Folder, table: &str) -> sheaf_job::Job {
     job
 }
 
-/// The document of a row-wise job over delimited text as version 0.1 wrote it: one process reads the text.
+/// Returns the dataset of a row-wise job over delimited text as version 0.1 planned it, to be read by a single process.
 fn as_before(planned: &Planned, sql: &str) -> Dataset {
     let Source::Query(tables) = &planned.dataset.source else { panic!("{:?}", planned.dataset.source) };
     let table = tables[0].clone();
@@ -277,11 +277,11 @@ async fn delimited_text_gives_the_same_shards_for_every_file_order_and_cut() {
         let dataset = sink::materialise_in(&before, &folder.stores, &area, bucket).await.unwrap();
         assert_eq!(dataset.files.len() > 1, bucket == 20_000);
         let again = sink::materialise_in(&before, &folder.stores, &area, bucket).await.unwrap();
-        assert_eq!(dataset, again, "an attempt that is repeated leaves the files of the first");
+        assert_eq!(dataset, again, "a retry reuses the files of the first attempt");
         found.push(read_all(&dataset, &folder.stores).await);
         let by_query =
             planned.materialise_here(&folder.stores, &folder.location(&format!("query/{table}-{bucket}"))).await.unwrap();
-        assert_eq!(found[0], read_all(&by_query, &folder.stores).await, "whoever reads the text");
+        assert_eq!(found[0], read_all(&by_query, &folder.stores).await, "the sink and the query path give the same shards");
     }
     assert_eq!(found[0], found[1]);
     assert_eq!(found[0], found[2]);
@@ -291,7 +291,7 @@ async fn delimited_text_gives_the_same_shards_for_every_file_order_and_cut() {
     assert!(all.column_by_name("name").unwrap().as_string::<i32>().value(0).starts_with("n, "));
 }
 
-/// A table of every supported type with the values that are hard to keep.
+/// Returns a table with every supported type, including edge-case values.
 fn every_type(key: &[i64]) -> RecordBatch {
     use arrow::array::*;
     use arrow::datatypes::DataType;
@@ -334,7 +334,7 @@ async fn every_type_keeps_its_values_and_is_canonical_when_written() {
         assert_eq!(names, types);
         let plain = read_all(&dataset, &folder.stores).await;
         let signs = concat(&plain).column(3).as_primitive::<arrow::datatypes::Float64Type>().clone();
-        assert_eq!(signs.value(if table == "a" { 1 } else { 498 }).to_bits(), (-0.0_f64).to_bits(), "the source as it is");
+        assert_eq!(signs.value(if table == "a" { 1 } else { 498 }).to_bits(), (-0.0_f64).to_bits(), "the source is not canonicalized");
         let written = sink::materialise(&dataset, &folder.stores, &folder.location(&format!("out-{table}"))).await.unwrap();
         let shards = read_all(&written, &folder.stores).await;
         let sorted = |shards| ids(shards).into_iter().collect::<std::collections::BTreeSet<_>>();
@@ -347,7 +347,7 @@ async fn every_type_keeps_its_values_and_is_canonical_when_written() {
     assert_eq!(bits, [0.0_f64.to_bits(), 1.5_f64.to_bits(), 0x7ff8_0000_0000_0000].into());
 }
 
-/// Names are case-sensitive: a document carries the views that are meant, and no others.
+/// View names are case-sensitive, and a dataset includes only the views that its query uses.
 #[tokio::test]
 async fn views_are_found_by_their_names_as_they_are_written() {
     let folder = Folder::new();
@@ -397,7 +397,7 @@ async fn rows_that_are_larger_than_their_files_are_spilled_and_keep_their_order(
         found.push(read_all(&written, &folder.stores).await);
     }
     assert_eq!(found[0], found[1]);
-    // Many small values in a tiny file: the rows say how many buckets there are from the start.
+    // With many small values in a tiny file, the row count determines the initial number of buckets.
     let ones: ArrayRef = Arc::new(Int64Array::from_iter_values((0..20_000).map(|i| i / 10_000)));
     write_parquet(&folder.path("u.parquet"), &RecordBatch::try_from_iter([("one", ones)]).unwrap(), 20_000);
     let dataset = ready(&folder, &folder.job("u.parquet", json!({}))).await;

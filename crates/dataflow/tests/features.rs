@@ -1,4 +1,5 @@
-//! Feature pipelines from end to end without a cluster: fitting, views, static validation; checks of the same rows in [`checks`].
+//! Feature pipelines end to end in one process: fitting, encoding and static validation. [`checks`] tests data quality
+//! checks on the same rows.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod checks;
@@ -21,7 +22,7 @@ use sheaf_learn::shard::{Column, FeatureKind, Segment};
 
 const ROWS: usize = 400;
 
-/// Rows with everything that may be wrong with them.
+/// Returns test rows with nulls, constant and empty columns, and all common types.
 fn batch() -> RecordBatch {
     let row = |f: &dyn Fn(usize) -> f64| (0..ROWS).map(f).collect::<Vec<_>>();
     let amount = (0..ROWS).map(|i| (i % 7 != 0).then(|| (i * i % 97) as f64 / 4.0));
@@ -66,6 +67,7 @@ fn numbers(column: &Column) -> Vec<f64> {
     }
 }
 
+/// Returns a job that applies `features` and then keeps only the columns `keep`.
 fn kept(features: Value, keep: &[&str]) -> Job {
     let mut features = features;
     features.as_array_mut().unwrap().push(json!({"keep": {"columns": keep}}));
@@ -76,7 +78,7 @@ fn fitted(job: &Job) -> (Pipeline, Vec<String>, Vec<String>) {
     fit(job, &batch(), 64).unwrap()
 }
 
-/// The static errors of a job with these features.
+/// Asserts that a job with these features has exactly the `expected` validation errors.
 fn check(features: Value, expected: &[&str]) {
     let found = errors(&kept(features, &["age"]), &batch());
     assert_eq!(found, expected);
@@ -113,7 +115,7 @@ fn steps_see_what_earlier_ones_made() {
     let encoded = encode(&view, &shards(&batch, ROWS)).unwrap();
     let shard = &encoded[0];
     assert_eq!((shard.rows, shard.bounds[3]), (ROWS, ROWS));
-    // Standardised over training rows: their mean is 0 and their variance 1.
+    // After standardization, the training rows have mean 0 and variance 1.
     let rows = shard.range(Segment::Train);
     let values: Vec<f64> = numbers(&shard.columns[1])[rows].iter().map(|x| (x - shift) * scale).collect();
     let mean = values.iter().sum::<f64>() / values.len() as f64;
@@ -136,7 +138,7 @@ fn only_training_rows_shape_features() {
     let batch = batch();
     let (before, _, labels) = fit(&job, &batch, 64).unwrap();
     assert_eq!(labels[0], "check split part");
-    // Rows that are not train change wildly.
+    // Change the validation and test rows drastically.
     let outside = |i: usize| i % 4 >= 2;
     let age = (0..ROWS).map(|i| if outside(i) { 1_000_000 } else { (i % 50) as i64 });
     let city = (0..ROWS).map(|i| match outside(i) {
@@ -247,7 +249,7 @@ fn affine_steps_that_are_read_later_are_applied() {
     let square = numbers(&encoded[0].columns[1]);
     assert!(age.iter().zip(&square).all(|(a, s)| a * a == *s));
     let FeatureKind::Numeric { shift, scale } = pipeline.schema.features[0].kind else { panic!() };
-    // What kernels make of the stored column is what all steps applied give.
+    // Applying the folded transform to the stored column equals applying all steps.
     let mut eager = View::features(&job, &pipeline);
     eager.outputs[0].source = Source::Number("age".into());
     let applied = numbers(&encode(&eager, &shards(&batch(), ROWS)).unwrap()[0].columns[0]);
@@ -290,7 +292,7 @@ fn sql_is_row_wise_and_bound() {
         ("current_date", "in a feature expression"),
         ("aeg + 1", "column `aeg` not found in `aeg + 1`\n  hint: did you mean `age`?"),
         ("y + 1", "the expression reads the target `y`"),
-        ("$nothing", "parameter `$nothing` is not known"),
+        ("$nothing", "parameter `$nothing` is unknown"),
         ("age +", "cannot be planned"),
         ("age, 1", "cannot be planned"),
         ("['a']", "cannot"),
@@ -372,27 +374,27 @@ fn roles_clash_with_a_message() {
         |columns: Value| errors(&logistic(json!({"columns": columns, "features": [{"keep": {"columns": ["age"]}}]})), &batch());
     assert_eq!(
         roles(json!({"target": "y", "weight": "y"})),
-        ["columns.weight: column `y` cannot be weight and target at once\n  hint: name another column, or remove columns.target"]
+        ["columns.weight: column `y` cannot be both weight and target\n  hint: name another column, or remove columns.target"]
     );
     assert_eq!(
         roles(json!({"target": "y", "weight": "city"})),
-        ["columns.weight: column `city` is utf8; a weight is a number\n  hint: cast it in `prepare`"]
+        ["columns.weight: column `city` is utf8; the weight must be numeric\n  hint: cast it in `prepare`"]
     );
     assert_eq!(roles(json!({"target": "yy"})), ["columns.target: column `yy` not found\n  hint: did you mean `y`?"]);
     assert_eq!(
         roles(json!({})),
-        ["columns.target: logistic_regression needs a target\n  hint: name the column that is to be learnt"]
+        ["columns.target: logistic_regression needs a target\n  hint: name the column to predict"]
     );
     assert_eq!(
         roles(json!({"target": "at"})),
         [
-            "columns.target: column `at` is timestamp; the target of logistic_regression is text, bool or numeric\n  hint: cast it in `prepare`, or name another column"
+            "columns.target: column `at` is timestamp; the target of logistic_regression must be text, bool or numeric\n  hint: cast it in `prepare`, or name another column"
         ]
     );
     assert_eq!(
         roles(json!({"target": "y", "categorical": ["amount"]})),
         [
-            "columns.categorical[0]: column `amount` is float64; only integers can be codes\n  hint: cast it in `prepare`, or remove it from the list"
+            "columns.categorical[0]: column `amount` is float64; only integer columns can be marked as categorical\n  hint: cast it in `prepare`, or remove it from the list"
         ]
     );
     assert_eq!(
@@ -413,7 +415,7 @@ fn targets_are_judged_before_features() {
     let error = of(json!({"target": "label"}), "logistic_regression", &batch).unwrap_err();
     assert!(error.contains("columns.positive: target `label` has the values `bad` and `good`"), "{error}");
     let error = of(json!({"target": "merchant"}), "logistic_regression", &batch).unwrap_err();
-    assert!(error.contains("target `merchant` has 5 values, two are learnt here; write `task: multiclass`"), "{error}");
+    assert!(error.contains("target `merchant` has 5 values, but binary classification needs two; set `task: multiclass`"), "{error}");
     let error = of(json!({"target": "constant"}), "logistic_regression", &batch).unwrap_err();
     assert!(error.contains("target `constant` has the single class `0.1` in all 400 rows"), "{error}");
     let error = of(json!({"target": "amount"}), "linear_regression", &batch).unwrap_err();
@@ -475,14 +477,14 @@ fn column_uses_are_explained() {
     let fitting = Fitting::new(&logistic(parts), &Schema::new(fields)).unwrap();
     let roles = fitting.roles();
     let of = |name: &str| roles.iter().find(|r| r.name == name).map(|r| (r.role.as_str(), r.used, r.why.as_str())).unwrap();
-    assert_eq!(of("y"), ("target", true, "logistic_regression learns it"));
+    assert_eq!(of("y"), ("target", true, "target of logistic_regression"));
     assert_eq!(of("id"), ("key", true, "identifies the row"));
-    assert_eq!(of("at"), ("time", true, "never a feature, but a step reads it"));
+    assert_eq!(of("at"), ("time", true, "not a feature, but read by a step"));
     assert_eq!(of("label"), ("ignore", false, "listed in columns.ignore"));
     assert_eq!(of("city"), ("feature", true, "feature, one-hot encoded"));
     assert_eq!(of("born"), ("feature", false, "removed by features[2].drop"));
     assert_eq!(of("age"), ("feature", true, "feature"));
-    let index = "the index of a pandas frame; to learn from it, give it another name in `prepare`";
+    let index = "the index of a pandas frame; rename it in `prepare` to use it as a feature";
     assert_eq!(of("__index_level_0__"), ("row label", false, index));
 }
 
@@ -496,7 +498,7 @@ fn the_profile_finds_columns_that_count_rows() {
     let profile = measure(&request, &shards(&batch(), 64)).unwrap();
     let found = profile_warnings(&pipeline, &profile).unwrap();
     assert_eq!(found.len(), 1, "{found:?}");
-    assert!(found[0].starts_with("feature `id` has another value in every row"));
+    assert!(found[0].starts_with("feature `id` looks like a row number"));
 }
 
 #[test]
@@ -530,7 +532,7 @@ fn nulls_in_the_key_are_refused_before_a_split_is_drawn_by_it() {
     let nulls = (0..ROWS).filter(|i| i % 11 == 3).count();
     assert_eq!(
         error,
-        format!("key `city` is null in {nulls} of {ROWS} rows; filter them out in `prepare`, or leave `columns.key` out")
+        format!("key `city` is null in {nulls} of {ROWS} rows; filter them out in `prepare`, or remove `columns.key`")
     );
     assert_eq!(keyed(&["id", "at"], random).unwrap()[0], "check key id, at");
     assert_eq!(keyed(&["id", "city"], Value::Null).unwrap()[0], "check target y", "without a split nulls do no harm");

@@ -1,4 +1,4 @@
-//! Feature steps against scikit-learn and pandas (`tests/reference/make_features_reference.py`).
+//! Reference tests of feature steps against scikit-learn and pandas (`tests/reference/make_features_reference.py`).
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;
@@ -38,7 +38,7 @@ fn batch(reference: &Value) -> RecordBatch {
     RecordBatch::try_from_iter(columns).unwrap()
 }
 
-/// Fits `features`; values of feature `name` in row order, as a kernel sees them.
+/// Fits `features` on the reference rows. Returns the pipeline, and the encoded values and kinds of the columns `keep`.
 fn column(features: Value, keep: &[&str], shard_rows: usize) -> (Pipeline, Vec<Column>, Vec<FeatureKind>) {
     let mut features = features;
     features.as_array_mut().unwrap().push(json!({"keep": {"columns": keep}}));
@@ -76,7 +76,7 @@ fn scaling_agrees_with_scikit_learn() {
     let reference = reference();
     for (step, how) in [("standardize", "standardize"), ("min_max", "min_max")] {
         for name in ["amount", "small", "gaps", "count"] {
-            // What is close together loses digits in both: 1e-6 apart around 5.
+            // Both implementations lose precision on `small`, whose values are 1e-6 apart around 5.
             let tolerance = if name == "small" { 1e-8 } else { 1e-12 };
             let (_, columns, kinds) = column(json!([{step: {"columns": [name]}}]), &[name], 64);
             close(&scaled(&columns[0], &kinds[0]), &list(&reference[how][name]["out"], Value::as_f64), tolerance);
@@ -84,7 +84,7 @@ fn scaling_agrees_with_scikit_learn() {
     }
 }
 
-/// Every step that leaves numbers, over missing values and ties.
+/// Covers every step with numeric output, on data with missing values and ties.
 #[test]
 fn steps_leave_what_scikit_learn_leaves() {
     for case in reference()["steps"].as_array().unwrap() {
@@ -97,7 +97,7 @@ fn steps_leave_what_scikit_learn_leaves() {
     }
 }
 
-/// What scikit-learn's `TargetEncoder` gives new rows; a training row gets what the rows outside its fold say.
+/// New rows match scikit-learn's `TargetEncoder`, and training rows get out-of-fold values.
 #[test]
 fn categories_by_their_target_agree_with_scikit_learn() {
     let reference = reference();
@@ -116,7 +116,7 @@ fn categories_by_their_target_agree_with_scikit_learn() {
         println!("{}", case["step"]);
         close(&encoded(&pipeline.clone().for_scoring()), &list(&case["out"], Value::as_f64), 1e-12);
         let Some(smoothing) = case["step"]["target_encode"]["smoothing"].as_f64() else { continue };
-        // By hand, row by row.
+        // Compute the expected out-of-fold value of each row directly.
         let category = list(&reference["input"][name], Value::clone);
         let folds = Folds::new(7, "cross fitting", 3);
         let fold: Vec<u32> = (0..target.len()).map(|row| folds.of(physical_row_id("t", "f", row as u64))).collect();
@@ -213,7 +213,7 @@ fn clocks_of_other_zones_agree_with_pandas() {
     }
 }
 
-/// The values of the only feature, row by row.
+/// Returns the values of the only feature.
 fn encoded(job: &Job, pipeline: &Pipeline, batch: &RecordBatch) -> Vec<f64> {
     let shard = encode(&View::features(job, pipeline), &shards(batch, batch.num_rows())).unwrap().remove(0);
     (0..shard.rows).map(|row| shard.columns[0].number(row).unwrap()).collect()
@@ -250,7 +250,8 @@ fn in_a_split_by_time_categories_are_learnt_from_rows_before() {
         "split": {"by": "time", "test": {"from": 6}, "bounds": bounds, "parts": [1, 2, 3, 4, 5, 6, 7]},
     }));
     let (pipeline, _, _) = fit(&job, &batch, 64).unwrap();
-    // Of times 1 to 5 the middle one begins the second part. Rows of the first know no category, and those that test know all that train.
+    // The second period begins at the median of times 1 to 5. Rows of the first period have no history, and test rows
+    // use all training rows.
     let expected = [3.0, 3.0, 3.0, 2.0, 5.0, 2.0, 12.5, 11.0].map(Some);
     close(&encoded(&job, &pipeline, &batch), &expected, 1e-12);
 }

@@ -1,4 +1,6 @@
-//! Steps that learn from texts, from quantiles, powers and covariances, against scikit-learn 1.9.1, whose calls stand beside the values.
+//! Reference tests of text vectorizers, power and quantile transforms, PCA and feature selection.
+//!
+//! Expected values come from scikit-learn 1.9.1. The call that produced them is in a comment above each.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;
@@ -23,7 +25,7 @@ fn numbers(values: &[f64]) -> ArrayRef {
     Arc::new(Float64Array::from(values.to_vec()))
 }
 
-/// Fits steps in shards of a few rows, and encodes all rows at once.
+/// Fits the steps over shards of three rows, and encodes all rows as one shard.
 fn encoded(columns: Vec<(&str, ArrayRef)>, features: Value, rest: Value) -> (Pipeline, EncodedShard) {
     let batch = RecordBatch::try_from_iter(columns).unwrap();
     let mut all = json!({"features": features});
@@ -141,11 +143,11 @@ fn words_are_counted_and_weighted_as_by_scikit_learn() {
 #[test]
 fn spark_weighs_a_word_of_every_text_with_nothing() {
     let (_, rows) = of_texts("tf_idf", json!({"idf": "spark", "norm": "none", "max_terms": 1}));
-    // The word that stands there most often is `cat` (4 times, as `the` does), in 3 of 5 texts: ln(6/4).
+    // The most frequent word is `cat` (4 times, tied with `the`). It occurs in 3 of 5 texts, so its IDF is ln(6/4).
     same(&rows, &[vec![(0, 1.5_f64.ln())], vec![(0, 1.5_f64.ln())], vec![(0, 2.0 * 1.5_f64.ln())], vec![], vec![]]);
 }
 
-/// The first column, row by row.
+/// Applies `features` to one column of `values` and returns the first feature.
 fn first(features: Value, values: &[f64]) -> Vec<f64> {
     let (pipeline, shard) = encoded(vec![("x", numbers(values))], features, json!({}));
     let FeatureKind::Numeric { shift, scale } = pipeline.schema.features[0].kind else { panic!("a number") };
@@ -195,11 +197,12 @@ fn powers_and_quantiles_are_those_of_scikit_learn() {
         1e-5,
     );
     let quantiles = |output: &str| json!([{"quantile_transform": {"columns": ["x"], "quantiles": 10, "output": output}}]);
-    // QuantileTransformer(n_quantiles=10), where the three 2s are 0.5: there a rounding moves one of the quantiles.
+    // QuantileTransformer(n_quantiles=10). scikit-learn maps the three 2s to 0.5 instead, because rounding shifts one
+    // of its quantiles.
     let middle = 4.0 / 9.0;
     let places = [1.0 / 9.0, 2.0 / 3.0, 2.0 / 9.0, 8.0 / 9.0, middle, middle, 7.0 / 9.0, 0.0, middle, 1.0];
     close(&first(quantiles("uniform"), &X), &places, 1e-12);
-    // QuantileTransformer(n_quantiles=10, output_distribution="normal"); of 4/9 scipy.stats.norm.ppf
+    // QuantileTransformer(n_quantiles=10, output_distribution="normal"), with scipy.stats.norm.ppf(4/9) for the 2s.
     let [low, half] = [-0.7647096737863871, -0.13971029888186212];
     let normal = [
         -1.22064034884735,
@@ -310,7 +313,8 @@ fn columns_are_selected_by_what_they_say_of_the_target() {
     assert_eq!(left(json!({"by": "variance", "above": 0.0}), json!(["noise", "still"])), ["noise", "near", "word"]);
 }
 
-/// `word2vec` over two columns of the same texts, each of `the` and the ten words of one of four topics; the first one's vectors.
+/// Fits `word2vec` on two identical columns and returns the vectors of the first. Each text consists of `the` and words
+/// from one of four ten-word topics.
 fn word_vectors(keys: Value, shard_rows: usize) -> Result<Arc<Vectors>, String> {
     let stream = Stream::new(1, "topics", 0, 0);
     let word = |at: u128| match at % 4 {

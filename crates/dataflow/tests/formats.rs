@@ -1,4 +1,4 @@
-//! Tables of every format have the same rows, and lake tables those that count.
+//! Table formats: every file format yields the same rows, partitions are pruned, and Delta tables follow their log.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fs::{self, File};
@@ -108,7 +108,7 @@ async fn values_of_all_records_say_the_type_of_a_column() {
     assert_eq!(columns, ["n float64", "zip utf8", "at timestamp", "mixed int64", "late_tags utf8"]);
     let found = ask(&folder, "t", "SELECT sum(n) AS n, max(late_tags) AS l, count(mixed) AS m FROM t").await.unwrap();
     assert!(found.contains("| 3.5 | [1, \"x\"] | 1 |"), "{found}");
-    // What a job declares holds for values, and is no way to cast what has a type.
+    // A declared schema applies to untyped formats. It cannot cast a column of a typed format.
     let declared =
         |path: &str| Table { schema: [("id".to_owned(), "utf8".to_owned())].into(), ..Table::at("t", folder.location(path)) };
     fs::write(folder.path("id.json"), "{\"id\": 7}").unwrap();
@@ -156,7 +156,7 @@ async fn partitions_that_are_not_asked_for_are_not_read() {
     }
 }
 
-/// Text of bytes, five characters for four of them (ZeroMQ's RFC 32).
+/// Encodes bytes as Z85 (ZeroMQ RFC 32), with five characters for every four bytes.
 fn z85(bytes: &[u8]) -> String {
     const LETTERS: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.-:+=^!/*?&<>()[]{}@%$#";
     let four = |four: &[u8]| {
@@ -166,7 +166,7 @@ fn z85(bytes: &[u8]) -> String {
     bytes.chunks(4).flat_map(four).collect()
 }
 
-/// A deletion vector as the protocol of Delta has it: a magic number, then 64-bit Roaring bitmaps in their portable form.
+/// Encodes a Delta deletion vector: a magic number followed by 64-bit Roaring bitmaps in their portable format.
 fn deletion_vector(rows: &[u16]) -> Vec<u8> {
     let mut bytes = 1_681_511_377u32.to_le_bytes().to_vec();
     bytes.extend(1u64.to_le_bytes());
@@ -220,7 +220,8 @@ async fn a_delta_table_has_the_rows_that_its_log_counts() {
     let found = ask(&folder, "lake", sql).await.unwrap();
     assert!(found.contains("| north  | 10 | 45   |") && found.contains("|        | 10 | 1045 |"), "{found}");
 
-    // One file goes, of two others some rows; one vector stands in the log, the other in a file.
+    // Remove one file, and delete rows from the other two. One deletion vector is inline in the log, and the other is
+    // in a file.
     let (inline, apart) = (deletion_vector(&[0, 9]), deletion_vector(&[1, 2, 3, 4]));
     let mut file = vec![1];
     file.extend((apart.len() as u32).to_be_bytes());
@@ -239,7 +240,7 @@ async fn a_delta_table_has_the_rows_that_its_log_counts() {
         "{found}"
     );
 
-    // A column is renamed, another dropped; the files stay.
+    // Rename one column and drop another, without rewriting the files.
     let fields = vec![field("number", "long", "id"), field("region", "string", "region"), field("new", "date", "later")];
     commit(&folder, 2, &[schema(fields, "name")]);
     let found = ask(&folder, "lake", "SELECT sum(number) AS s, count(new) AS n, count(*) AS m FROM t").await.unwrap();
@@ -248,7 +249,7 @@ async fn a_delta_table_has_the_rows_that_its_log_counts() {
     assert_eq!((info.format, info.rows), (Format::Delta, 14));
 }
 
-/// CRC-32 as in gzip, bit by bit.
+/// Computes the CRC-32 used by gzip, one bit at a time.
 fn crc32(bytes: &[u8]) -> u32 {
     let step = |crc: u32| if crc & 1 == 1 { (crc >> 1) ^ 0xEDB8_8320 } else { crc >> 1 };
     !bytes.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), |crc, _| step(crc)))
@@ -259,12 +260,12 @@ fn put(folder: &Folder, path: &str, bytes: impl AsRef<[u8]>) {
     fs::write(folder.path(path), bytes).unwrap();
 }
 
-/// A job over the table `t`, by the newest rules.
+/// Returns a job over the table `t` that uses the latest reading rules.
 fn job(folder: &Folder, path: &str, sql: &str) -> Job {
     Job { tables: vec![Table::at("t", folder.location(path))], prepare: Some(sql.to_owned()), ..Job::named("test") }
 }
 
-/// Its prepared rows, as a table for people.
+/// Returns the job's prepared rows as a formatted table.
 async fn prepared(folder: &Folder, job: &Job) -> String {
     let dataset = support::ready(folder, job).await;
     let shards = support::read_all(&dataset, &folder.stores).await;
@@ -304,7 +305,7 @@ async fn a_damaged_file_in_an_excluded_partition_does_not_matter() {
         let job = job(&folder, path, "SELECT shop FROM t WHERE shop < 'A'");
         let warnings = plan(&job, &folder.stores, NOW_NS).await.unwrap().warnings.join("\n");
         assert!(warnings.contains("1 of 2 files are not opened"), "{warnings}");
-        // The type is that of all folders.
+        // The partition column's type is inferred from all directories, including pruned ones.
         assert_eq!(prepared(&folder, &job).await.matches("| 007 ").count(), 3);
     }
 }
@@ -370,13 +371,14 @@ async fn a_filter_by_a_label_that_is_not_there_names_the_way_out() {
     for (column, name) in [("label", "label"), ("t.label", "label"), ("other", "other")] {
         let mut job = job(&folder, "t.csv", &format!("SELECT a FROM t WHERE {column} IS NOT NULL"));
         job.columns.target = Some("label".into());
-        let DataError::Job(error) = support::plan_error(&folder, &job).await else { panic!("no error of the job") };
+        let DataError::Job(error) = support::plan_error(&folder, &job).await else { panic!("expected a job error") };
         assert_eq!(error.kind, ErrorKind::UnknownColumn(name.into()));
         assert_eq!(error.to_string().contains("`predict.from`"), name == "label", "{error}");
     }
 }
 
-/// Text with `|` between fields, `^` before fractions, `~` for what is missing and `D1`, `D2` for dates, in one of 120 spellings.
+/// Renders a template in one of 120 CSV dialects. In the template, `|` is the delimiter, `^` the decimal mark, `~` a
+/// missing value, and `D1` and `D2` are dates.
 fn spelt(text: &str, number: usize) -> Vec<u8> {
     let (separator, decimal) = [(",", "."), (";", "."), (";", ","), ("\t", ","), ("|", ".")][number % 5];
     let days =

@@ -1,4 +1,4 @@
-//! Targets of many classes: their order, what is refused, and predictions in the target's own type.
+//! Multiclass targets: class order, validation, and predictions in the target's type.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;
@@ -15,12 +15,13 @@ use sheaf_learn::program::ProgramSpec;
 
 const ROWS: usize = 600;
 
-/// One of thirty numbers, ten for each class.
+/// Returns the feature of row `i`: one of thirty values, ten per class.
 fn x(i: usize) -> usize {
     i * 7 % 30
 }
 
-/// A class that follows from `x`: three numbers, three words, a whole number as float, a truth value.
+/// Returns rows with several targets that are determined by `x`: fractions, integers, strings, integral floats and
+/// booleans.
 fn batch() -> RecordBatch {
     let third = |i: usize| x(i) / 10;
     let words = (0..ROWS).map(|i| Some(["mid", "high", "Low"][third(i)]));
@@ -75,7 +76,7 @@ fn a_prediction_has_the_type_of_the_target() {
         let truth = batch.column_by_name(target).unwrap();
         let predicted = scored.column_by_name("prediction").unwrap();
         assert_eq!(predicted.data_type(), truth.data_type());
-        assert_eq!(predicted, truth, "`x` tells the class of every row");
+        assert_eq!(predicted, truth, "`x` determines the class of every row");
         for row in 0..ROWS {
             let p: Vec<f64> = columns.iter().map(|c| scored[c.as_str()].as_primitive::<Float64Type>().value(row)).collect();
             assert!((p.iter().sum::<f64>() - 1.0).abs() < 1e-12 && p.iter().all(|p| (0.0..=1.0).contains(p)), "{p:?}");
@@ -95,10 +96,10 @@ fn of_equally_likely_classes_the_first_is_predicted() {
     assert_eq!(scored["prediction"].data_type(), &DataType::Int32);
     let empty = scorer.compile(batch.schema(), &session()).unwrap().score(&batch.slice(0, 0)).unwrap();
     assert_eq!((empty.num_rows(), empty.num_columns()), (0, 4));
-    // A model of another number of classes than its pipeline is damaged.
+    // A model whose class count differs from its pipeline's is corrupt.
     scorer.pipeline.schema.classes.pop();
     let error = scorer.compile(batch.schema(), &session()).err().unwrap().to_string();
-    assert!(error.starts_with("the model does not fit its features"), "{error}");
+    assert!(error.starts_with("the model does not match its features"), "{error}");
 }
 
 #[test]
@@ -111,14 +112,14 @@ fn a_class_that_the_model_does_not_know_is_named() {
     columns[2] = Arc::new(Int32Array::from_iter_values((0..ROWS).map(|i| if i == 70 { 7 } else { 4 })));
     let other = RecordBatch::try_new(batch.schema(), columns).unwrap();
     let error = encode(&View::features(&job, &pipeline), &shards(&other, 64)).unwrap_err().to_string();
-    assert_eq!(error, "target `grade` has the value `7`, which is no class of the model: `-3`, `4`, `10`");
+    assert_eq!(error, "target `grade` has the value `7`, which is not one of the model's classes: `-3`, `4`, `10`");
 }
 
 #[test]
 fn what_has_no_classes_is_refused() {
     let batch = batch();
     let error = fit(&of("half", json!({})), &batch, 64).unwrap_err().to_string();
-    assert!(error.contains("classes are text, truth values or whole numbers"), "{error}");
+    assert!(error.contains("class labels must be strings, booleans or integers"), "{error}");
     let wide = Int32Array::from_iter_values((0..1_200).map(|i| i % 1_001));
     let x = Float64Array::from_iter_values((0..1_200).map(|i| x(i) as f64));
     let wide = RecordBatch::try_from_iter([("grade", Arc::new(wide) as ArrayRef), ("x", Arc::new(x) as ArrayRef)]).unwrap();
@@ -131,8 +132,8 @@ fn what_has_no_classes_is_refused() {
     assert_eq!(
         found,
         [
-            "columns.positive: gradient_boosting learns many classes here, none of which is positive\n  hint: remove it, or learn two classes: `task: binary`",
-            "columns.offset: gradient_boosting learns many classes here and takes no offset\n  hint: remove it"
+            "columns.positive: gradient_boosting learns a multiclass target here, which has no positive class\n  hint: remove it, or use `task: binary`",
+            "columns.offset: gradient_boosting does not support an offset for multiclass targets\n  hint: remove it"
         ]
     );
 }

@@ -1,4 +1,4 @@
-//! What planning accepts, refuses and says: queries, parameters, functions, files that do not fit.
+//! Dataset planning: accepted and rejected queries, parameters, functions, and invalid files.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;
@@ -80,7 +80,7 @@ async fn errors_name_the_thing_and_the_remedy() {
     for (sql, text) in [
         ("SELECT random() AS r FROM t", "other values on every run"),
         ("SELECT uuid() AS r FROM t", "other values on every run"),
-        // Rows of a job are the same on every run; only who asks a question may take any.
+        // A job's rows must be deterministic. Only ad-hoc queries may use LIMIT without ORDER BY.
         ("SELECT id FROM t LIMIT 3", "without ORDER BY"),
         ("SELECT id FROM t WHERE", "expected"),
         ("", "empty"),
@@ -192,7 +192,7 @@ async fn no_function_of_the_machine_is_used() {
     ];
     let columns = |arg: &str| functions.map(|(name, _)| format!("{name}({arg}) AS \"{name}\"")).join(", ");
     let folder = small();
-    // Of f32, of whole numbers and of decimals: all become f64 first. A null stays null.
+    // Arguments of type f32, integer and decimal are all converted to f64 first. Nulls stay null.
     for arg in [x, "id", "CAST(id AS DECIMAL(10, 2))"] {
         let sql = format!("SELECT CAST({arg} AS DOUBLE) AS x, {}, atan2({arg}, 3) AS a, log(7, {arg}) AS l FROM t", columns(arg));
         let dataset = ready(&folder, &folder.job("t.parquet", json!({"prepare": sql}))).await;
@@ -448,7 +448,7 @@ async fn what_is_not_certain_of_text_is_said_with_what_to_write() {
 
 #[test]
 fn long_operator_chains_are_refused_and_do_not_overflow_the_stack() {
-    // What is not optimised takes several times the stack.
+    // Unoptimized builds use several times as much stack.
     const STACK: usize = 16 << 20;
     let runtime = || tokio::runtime::Builder::new_current_thread().thread_stack_size(STACK).build().unwrap();
     let check = std::thread::Builder::new().stack_size(STACK).spawn(move || runtime().block_on(long_operator_chains()));
@@ -470,7 +470,7 @@ async fn long_operator_chains() {
         [(" || id::text", 125), (" AND NOT id LIKE 1", 83), (" OR (id = 1)", 125), (" + abs(id)", 250), ("::text", 250)]
     {
         let sql = format!("SELECT CASE WHEN id = 1 THEN 'x' END AS a, id::text{} AS x FROM t", link.repeat(n - 1));
-        // Whether its types fit is another question: the process lives.
+        // Type errors are acceptable here. The test only requires that the process does not crash.
         let _ = plan::plan(&folder.job("t.parquet", json!({"prepare": sql})), &folder.stores, NOW_NS).await;
     }
     let many = format!("SELECT t.id FROM t{}", ", t".repeat(3000));
@@ -490,7 +490,7 @@ async fn the_clock_is_seen_however_its_name_is_quoted() {
     }
 }
 
-/// A file with one INT96 column: (Julian day, nanoseconds of the day) per row.
+/// Writes a file with an INT96 timestamp column, given as (Julian day, nanoseconds of the day) per row.
 fn write_int96(path: &std::path::Path, values: &[(u32, u64)]) {
     use parquet::data_type::{Int96, Int96Type};
     let schema = parquet::schema::parser::parse_message_type("message m { required int96 at; required int64 n; }").unwrap();

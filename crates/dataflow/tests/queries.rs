@@ -1,4 +1,5 @@
-//! Rows of a query: side by side in shards that end between queries, whatever files they came from, and in one segment.
+//! Ranking groups: the rows of a query are contiguous, and stay within one shard and one split, regardless of the input
+//! layout.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use crate::fitting;
 
 const ROWS: i64 = 3_000;
 
-/// The query of a row: some ninety with unlike numbers of rows, spread over the table.
+/// Returns the query ID of a row. About ninety queries of different sizes are spread over the table.
 fn query(id: i64) -> i64 {
     let drawn = ((id * 2_654_435_761) >> 12) % 120;
     drawn * drawn / 120
@@ -42,7 +43,7 @@ fn job(folder: &Folder, table: &str, more: Value) -> sheaf_job::Job {
     folder.job(table, parts)
 }
 
-/// Rows by query, each in one shard, side by side.
+/// Asserts that each query is contiguous and within one shard, and returns the row count of each.
 fn check(dataset: &Dataset, shards: &[PreparedShard]) -> BTreeMap<i64, usize> {
     assert_eq!(shards.len(), dataset.units.len());
     let mut found = BTreeMap::new();
@@ -51,7 +52,7 @@ fn check(dataset: &Dataset, shards: &[PreparedShard]) -> BTreeMap<i64, usize> {
         let runs: Vec<_> = column.values().chunk_by(|a, b| a == b).collect();
         assert!(column.len() <= 64 || runs.len() == 1, "{} rows of {} queries", column.len(), runs.len());
         for run in runs {
-            assert!(found.insert(run[0], run.len()).is_none(), "query {} stands twice", run[0]);
+            assert!(found.insert(run[0], run.len()).is_none(), "query {} appears twice", run[0]);
         }
     }
     found
@@ -75,7 +76,7 @@ async fn shards_hold_whole_queries_whatever_the_files_were() {
         assert_eq!(found, wanted);
         let middle = dataset.shards() / 2;
         let part = support::read(&dataset, &folder.stores, middle..dataset.shards()).await.unwrap();
-        assert_eq!(part, shards[middle as usize..], "shards can be read from any on");
+        assert_eq!(part, shards[middle as usize..], "reading can start at any shard");
         all.push(shards);
     }
     assert_eq!(all[0], all[1]);
@@ -84,7 +85,7 @@ async fn shards_hold_whole_queries_whatever_the_files_were() {
     let mut grouped = ids(&all[0]);
     plain.sort_unstable();
     grouped.sort_unstable();
-    assert_eq!(plain, grouped, "a row's id does not depend on where it stands");
+    assert_eq!(plain, grouped, "a row's ID does not depend on its position");
 }
 
 #[tokio::test]
@@ -116,7 +117,7 @@ async fn columns_that_are_no_query_are_refused() {
         let job = job(&folder, "t", json!({"columns": {"query": query, "target": "grade"}}));
         plan::plan(&job, &folder.stores, NOW_NS).await.unwrap_err().to_string()
     };
-    assert!(refused("x").await.starts_with("columns.query: column `x` is float64; a query is text or a whole number"));
+    assert!(refused("x").await.starts_with("columns.query: column `x` is float64; a query ID must be a string or an integer"));
     assert!(refused("q").await.starts_with("columns.query: column `q` is not in the prepared rows"));
     let nulls = json!({"prepare": "SELECT id, nullif(query, 0) AS query, grade FROM t"});
     let planned = plan::plan(&job(&folder, "t", nulls), &folder.stores, NOW_NS).await.unwrap();
@@ -125,7 +126,7 @@ async fn columns_that_are_no_query_are_refused() {
     assert!(error.starts_with(&format!("columns.query: {wanted} rows have no query")), "{error}");
 }
 
-/// What training reads of the rows.
+/// Returns the encoded training shards for the given split.
 async fn encoded(folder: &Folder, split: Value) -> Result<Vec<EncodedShard>, String> {
     let train = json!({"algorithm": "gradient_boosting", "params": {"objective": "lambdarank"}});
     let more = json!({"split": split, "train": train, "prepare": "SELECT id, query, grade, x, part FROM t"});
@@ -148,7 +149,7 @@ async fn a_query_is_in_one_segment() {
             let runs = |rows: std::ops::Range<usize>| query[rows].chunk_by(|a, b| a == b).count();
             let own = Segment::ALL.map(|segment| runs(shard.range(segment)));
             let distinct: std::collections::BTreeSet<u32> = query.iter().copied().collect();
-            assert_eq!(own.iter().sum::<usize>(), distinct.len(), "a query stands in two places");
+            assert_eq!(own.iter().sum::<usize>(), distinct.len(), "a query is in two splits");
             queries += distinct.len();
             Segment::ALL.iter().zip(&mut rows).for_each(|(segment, rows)| *rows += shard.range(*segment).len());
         }
@@ -158,10 +159,10 @@ async fn a_query_is_in_one_segment() {
     }
     let cut = json!({"by": "column", "column": "part"});
     let cut = encoded_with(&folder, cut).await;
-    assert!(cut.contains("has rows in") && cut.contains("the split must keep queries whole"), "{cut}");
+    assert!(cut.contains("has rows in") && cut.contains("all rows of a query must be in the same split"), "{cut}");
 }
 
-/// The error of a split that follows the row and not its query.
+/// Returns the error for a split that is assigned per row instead of per query.
 async fn encoded_with(folder: &Folder, split: Value) -> String {
     let train = json!({"algorithm": "gradient_boosting", "params": {"objective": "lambdarank"}});
     let prepare = "SELECT id, query, grade, x, CASE WHEN id % 3 = 0 THEN 'test' ELSE 'train' END AS part FROM t";

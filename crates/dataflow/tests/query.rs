@@ -1,5 +1,4 @@
-//! Questions in SQL answered in one process: every kind of query, the same on any number of partitions, errors with
-//! their places, limits.
+//! Ad-hoc queries in one process: results on any number of partitions, error messages, and limits.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::num::NonZeroUsize;
@@ -120,7 +119,7 @@ async fn memory_is_bounded() {
     let world = World::new();
     let sql = "SELECT a.id, count(*) AS n FROM t a JOIN t b ON a.flag = b.flag GROUP BY a.id ORDER BY n, a.id LIMIT 1";
     let error = answer(&world.local(2, Some(100_000)), world.request(sql)).await.unwrap_err().to_string();
-    assert!(error.starts_with("query: it needs more memory than it may have: "), "{error}");
+    assert!(error.starts_with("query: it needs more memory than the limit allows: "), "{error}");
 }
 
 #[tokio::test]
@@ -129,7 +128,7 @@ async fn a_plan_is_explained_without_reading() {
     let text = world.local(2, None).explain(world.request("SELECT count(*) AS n FROM t WHERE id > 9")).await.unwrap();
     assert!(text.starts_with("table t: 7 files, 17146 rows, "), "{text}");
     assert!(text.contains("TableScan: t") && text.contains("DataSourceExec"), "{text}");
-    assert!(text.contains("/t/a/deep/part-1.parquet") && !text.contains(".t3"), "a pin is in it\n{text}");
+    assert!(text.contains("/t/a/deep/part-1.parquet") && !text.contains(".t3"), "the plan shows a pinned path\n{text}");
 }
 
 #[tokio::test]

@@ -1,5 +1,5 @@
-//! Scoring: the same bits for every batch size, in training's own encoding, without the columns that
-//! only training needs.
+//! Scoring: predictions are bit-for-bit identical for every batch size, use the same encoding as training, and do not
+//! need training-only columns.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod steps;
@@ -111,23 +111,23 @@ fn bits_do_not_depend_on_the_batch() {
         }
         assert_eq!(found, bits(&whole)[..limit], "batches of {size}");
     }
-    // The classes are the target's own values, from 0.5 on positive.
+    // Predictions are the target's own labels, and positive from a probability of 0.5.
     let classes = whole.column_by_name("prediction").unwrap().as_string::<i32>().clone();
     let probability = whole.column_by_name("probability").unwrap().as_primitive::<Float64Type>().clone();
     assert!(classes.iter().zip(probability.iter()).all(|(c, p)| c == Some(if p.unwrap() >= 0.5 { "bad" } else { "good" })));
-    // And it has learnt something.
+    // The model is more than 70% accurate.
     let truth = batch.column_by_name("label").unwrap().as_string::<i32>();
     let right = truth.iter().zip(classes.iter()).filter(|(a, b)| a == b).count();
     assert!(right * 10 > ROWS * 7, "{right}");
 }
 
-/// Tries all, and names all that fail.
+/// Runs `check` for every name, and reports all that fail.
 fn each(names: impl Iterator<Item = &'static str>, check: impl Fn(&str)) {
     let failed: Vec<&str> = names.filter(|&name| catch_unwind(AssertUnwindSafe(|| check(name))).is_err()).collect();
-    assert!(failed.is_empty(), "these fail, in the order of the messages above: {failed:?}");
+    assert!(failed.is_empty(), "these cases failed (see the messages above, in order): {failed:?}");
 }
 
-/// First row and length of batches of 0, 1, 7 and 8,191 rows.
+/// Returns the offset and length of batches with 0, 1, 7 and 8,191 rows.
 fn batches() -> impl Iterator<Item = (usize, usize)> {
     (0..20).flat_map(|i| [(i, 1), (7 * i, 7)]).chain([(0, 0), (3, 8191)])
 }
@@ -151,7 +151,7 @@ fn of_kind(kind: &str, batch: &RecordBatch) -> Scorer {
             let bare = train(&job(json!({"columns": {"target": "weight"}, "features": features, "train": learner})), batch);
             return Scorer { model: bare.model.clone().with_target_transform(Some(TargetTransform::Log1p)), ..bare };
         }
-        other => panic!("say how a model of the kind `{other}` is made"),
+        other => panic!("add a test configuration for the model kind `{other}`"),
     };
     let features = json!([
         {"keep": {"columns": ["amount", "age", "city"]}},
@@ -221,10 +221,10 @@ fn types_may_differ_where_no_value_does() {
 
     let text = replace("age", arrow::compute::cast(age, &DataType::Utf8).unwrap());
     let error = scorer.compile(text.schema(), &session()).err().unwrap().to_string();
-    assert_eq!(error, "column `age` is utf8, int64 is needed; cast it in `prepare`");
+    assert_eq!(error, "column `age` is utf8, but int64 is needed; cast it in `prepare`");
     let gone = without(&batch, &["age"]);
     let error = scorer.compile(gone.schema(), &session()).err().unwrap().to_string();
-    assert!(error.starts_with("column `age` not found; the rows have `id`"), "{error}");
+    assert!(error.starts_with("column `age` not found; available columns: `id`"), "{error}");
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn unknown_categories_are_counted_or_refused() {
     assert_eq!(lenient.unknown_categories(), [("city".to_string(), 1)].into());
     let strict = train(&the_job("error"), &batch).compile(batch.schema(), &session()).unwrap();
     let error = strict.score(&strange).unwrap_err().to_string();
-    assert!(error.starts_with("column `city` holds the category `Atlantis`, which no training row has"), "{error}");
+    assert!(error.starts_with("column `city` contains the category `Atlantis`, which was not seen in training"), "{error}");
 }
 
 #[test]
@@ -270,7 +270,8 @@ fn regression_predicts_numbers_and_adds_the_offset() {
     assert_eq!(empty.num_rows(), 0);
 }
 
-/// Frames of other programs have whole numbers as floats as soon as one is missing, text in dictionaries, and more columns.
+/// Data frames such as those of pandas store integers with missing values as floats, use dictionary-encoded strings,
+/// and have extra columns.
 #[test]
 fn rows_that_pass_by_get_the_same_bits() {
     let batch = batch();
@@ -292,7 +293,7 @@ fn rows_that_pass_by_get_the_same_bits() {
     let passing = Passing::prepared(&scorer, &frame.schema(), &default_spelling(), &session()).unwrap();
     assert_eq!(bits(&passing.score(&frame).unwrap()), expected);
     assert_eq!(bits(&passing.score(&frame.slice(100, 50)).unwrap()), expected[100..150]);
-    // Without the column that identifies rows, and without rows.
+    // Score without the key column, and with an empty batch.
     let passing = Passing::prepared(&scorer, &without(&frame, &["id"]).schema(), &default_spelling(), &session()).unwrap();
     let names: Vec<String> = passing.schema().fields().iter().map(|f| f.name().clone()).collect();
     assert_eq!(names, ["city", "prediction", "probability"]);
@@ -301,15 +302,15 @@ fn rows_that_pass_by_get_the_same_bits() {
     let halves = with(&[("age", Arc::new(Float64Array::from(vec![0.5; ROWS])))]);
     let passing = Passing::prepared(&scorer, &halves.schema(), &default_spelling(), &session()).unwrap();
     let error = passing.score(&halves).unwrap_err().to_string();
-    assert_eq!(error, "column `age` holds 0.5; the model knows integers there");
+    assert_eq!(error, "column `age` contains 0.5; the model expects integers");
     let error = Passing::prepared(&scorer, &without(&frame, &["age"]).schema(), &default_spelling(), &session())
         .err()
         .unwrap()
         .to_string();
-    assert!(error.starts_with("column `age` not found; the rows have `id`"), "{error}");
+    assert!(error.starts_with("column `age` not found; available columns: `id`"), "{error}");
 }
 
-/// The rows of a table: the model's own query makes of them what it made of the training rows.
+/// Raw table rows are prepared with the model's own query, as in training.
 #[tokio::test]
 async fn rows_of_a_table_are_prepared_as_they_pass() {
     let batch = batch();
@@ -345,5 +346,5 @@ async fn rows_of_a_table_are_prepared_as_they_pass() {
 
     let general = Job { prepare: Some("SELECT avg(amount) AS amount FROM people GROUP BY town".into()), ..job };
     let error = Passing::of_table(&scorer, &general, &frame.schema(), &session(), 0).await.err().unwrap().to_string();
-    assert!(error.contains("does not go row by row"), "{error}");
+    assert!(error.contains("cannot be evaluated row by row"), "{error}");
 }

@@ -1,5 +1,7 @@
-//! One conformance suite over every object store that we use: in memory, local, and a real S3-compatible
-//! server in this process. Then what our own store does on top: helpers, prefixes, pinned reads from S3.
+//! Object store conformance tests for the in-memory store, the local file system, and an in-process S3-compatible
+//! server.
+//!
+//! Further tests cover what Sheaf adds on top: helper methods, prefixes, and pinned reads from S3.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use serde_json::json;
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::stores::{Remote, StoreOptions, Stores};
 
-/// A server with the bucket `bucket`; it ends with the test's runtime.
+/// Starts an S3 server with the bucket `bucket`. It stops with the test's runtime.
 async fn server(root: &std::path::Path) -> Remote {
     std::fs::create_dir_all(root.join("bucket")).unwrap();
     let mut builder = S3ServiceBuilder::new(s3s_fs::FileSystem::new(root).unwrap());
@@ -67,8 +69,8 @@ async fn conforms(store: Arc<dyn ObjectStore>, root: Path) {
     assert_eq!(store.get_opts(&one, same.clone()).await.unwrap().meta.e_tag, before.e_tag);
     store.put(&one, Bytes::from_static(b"9876543210").into()).await.unwrap();
     let after = store.head(&one).await.unwrap();
-    assert_ne!(before.e_tag, after.e_tag, "the same size, other content, another tag");
-    // A server may ignore the condition, but then the answer carries the new tag.
+    assert_ne!(before.e_tag, after.e_tag, "different content of the same size has a different ETag");
+    // A server may ignore the precondition, but then its response has the new ETag.
     match store.get_opts(&one, same).await {
         Err(error) => assert!(matches!(error, Error::Precondition { .. }), "{error}"),
         Ok(result) => assert_ne!(result.meta.e_tag, before.e_tag),
@@ -147,7 +149,7 @@ async fn what_somebody_was_killed_while_writing_is_no_object_and_goes_with_its_f
     let jobs = folder.location("jobs");
     let log = format!("{jobs}/j/log.jsonl");
     folder.stores.put_atomic(&log, Bytes::from_static(b"line")).await.unwrap();
-    // As `LocalFileSystem` names what it has not finished.
+    // This is how `LocalFileSystem` names an unfinished upload.
     let unfinished = format!("{log}#1");
     std::fs::write(&unfinished, "li").unwrap();
     std::fs::write(format!("{jobs}/j/kept#1a"), "an object").unwrap();

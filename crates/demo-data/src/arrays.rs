@@ -1,4 +1,4 @@
-//! Columns of generated rows: how plain values become Arrow arrays.
+//! Arrow array builders for generated columns.
 
 use std::sync::Arc;
 
@@ -7,73 +7,73 @@ use arrow::array::{
 };
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 
-/// A schema of (name, type, whether it may be null).
+/// Builds a schema from (name, type, nullable) triples.
 pub fn schema(columns: &[(&str, DataType, bool)]) -> SchemaRef {
     let field = |(name, data_type, nullable): &(&str, DataType, bool)| Field::new(*name, data_type.clone(), *nullable);
     Arc::new(Schema::new(columns.iter().map(field).collect::<Vec<_>>()))
 }
 
-/// Microseconds since 1970 in UTC.
+/// Returns the type of timestamp columns: microseconds in UTC.
 pub fn moment() -> DataType {
     DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()))
 }
 
-/// 64-bit whole numbers.
+/// Builds an `Int64` array.
 pub fn longs(values: impl Iterator<Item = i64>) -> ArrayRef {
     Arc::new(Int64Array::from_iter_values(values))
 }
 
-/// 32-bit whole numbers.
+/// Builds an `Int32` array.
 pub fn ints(values: impl Iterator<Item = i32>) -> ArrayRef {
     Arc::new(Int32Array::from_iter_values(values))
 }
 
-/// 32-bit whole numbers, some missing.
+/// Builds a nullable `Int32` array.
 pub fn ints_or_null(values: impl Iterator<Item = Option<i32>>) -> ArrayRef {
     Arc::new(values.collect::<Int32Array>())
 }
 
-/// Numbers.
+/// Builds a `Float64` array.
 pub fn floats(values: impl Iterator<Item = f64>) -> ArrayRef {
     Arc::new(Float64Array::from_iter_values(values))
 }
 
-/// Numbers, some missing.
+/// Builds a nullable `Float64` array.
 pub fn floats_or_null(values: impl Iterator<Item = Option<f64>>) -> ArrayRef {
     Arc::new(values.collect::<Float64Array>())
 }
 
-/// Texts.
+/// Builds a string array.
 pub fn texts(values: impl Iterator<Item = &'static str>) -> ArrayRef {
     Arc::new(StringArray::from_iter_values(values))
 }
 
-/// Texts, some missing.
+/// Builds a nullable string array.
 pub fn texts_or_null(values: impl Iterator<Item = Option<&'static str>>) -> ArrayRef {
     Arc::new(values.collect::<StringArray>())
 }
 
-/// Flags.
+/// Builds a Boolean array.
 pub fn truths(values: impl Iterator<Item = bool>) -> ArrayRef {
     truths_or_null(values.map(Some))
 }
 
-/// Flags, some missing.
+/// Builds a nullable Boolean array.
 pub fn truths_or_null(values: impl Iterator<Item = Option<bool>>) -> ArrayRef {
     Arc::new(values.collect::<BooleanArray>())
 }
 
-/// Moments, given in microseconds since 1970 UTC.
+/// Builds a UTC timestamp array from microseconds since the Unix epoch.
 pub fn moments(values: impl Iterator<Item = i64>) -> ArrayRef {
     Arc::new(TimestampMicrosecondArray::from_iter_values(values).with_timezone("UTC"))
 }
 
-/// Dates, given in days since 1970-01-01.
+/// Builds a date array from days since the Unix epoch.
 pub fn dates(values: impl Iterator<Item = i32>) -> ArrayRef {
     Arc::new(Date32Array::from_iter_values(values))
 }
 
-/// Dates, some missing.
+/// Builds a nullable date array from days since the Unix epoch.
 pub fn dates_or_null(values: impl Iterator<Item = Option<i32>>) -> ArrayRef {
     Arc::new(values.collect::<Date32Array>())
 }

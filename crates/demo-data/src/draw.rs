@@ -1,54 +1,59 @@
-//! Counter-based draws for generated data: a value is a function of (seed, purpose, counter, slot), so
-//! that it never matters which thread or file asks for it. No generator state, no libm.
+//! Counter-based random sampling for generated data.
+//!
+//! Each sample is a pure function of (seed, purpose, counter, slot), so it does not depend on the thread or file that
+//! requests it. There is no mutable generator state. Distributions are sampled by inverse transform, without libm, so
+//! results are the same on every platform.
 
 use sheaf_learn::math;
 use sheaf_learn::philox::Stream;
 
-/// The streams of one purpose, one per slot; a slot is a fixed place for one column's randomness, so that
-/// a new column never shifts an old one.
+/// The random streams for one purpose, indexed by slot.
+///
+/// Each column uses a fixed slot, so adding a column does not change the values of the others.
 pub struct Keys<const SLOTS: usize>([Stream; SLOTS]);
 
 impl<const SLOTS: usize> Keys<SLOTS> {
-    /// Streams for `purpose` under `seed`.
+    /// Creates the streams for `seed` and `purpose`.
     pub fn new(seed: u64, purpose: &str) -> Self {
         Self(std::array::from_fn(|slot| Stream::new(seed, purpose, 0, slot as u64)))
     }
 
-    /// The draws that belong to `counter` (a row, a card, a merchant, a block of rows).
+    /// Returns the samples for `counter`, which identifies an entity such as a row, a card, a merchant or a block of
+    /// rows.
     pub fn at(&self, counter: u64) -> Draws<'_> {
         Draws { streams: &self.0, counter: u128::from(counter) }
     }
 }
 
-/// The draws of one counter.
+/// The uniform samples for one counter value.
 pub struct Draws<'a> {
     streams: &'a [Stream],
     counter: u128,
 }
 
 impl Draws<'_> {
-    /// Two independent uniforms of a slot, each in the open interval (0, 1).
+    /// Returns the two independent uniform samples of a slot, each in the open interval (0, 1).
     pub fn pair(&self, slot: usize) -> (f64, f64) {
         let [a, b, c, d] = self.streams[slot].block(self.counter);
         (open_unit(a, b), open_unit(c, d))
     }
 
-    /// One uniform of a slot in (0, 1).
+    /// Returns the first uniform sample of a slot, in (0, 1).
     pub fn unit(&self, slot: usize) -> f64 {
         self.pair(slot).0
     }
 }
 
-/// 52 bits of two words, moved half a step up: never 0, never 1.
+/// Converts 52 bits of two words to a float in (0, 1). The offset of half a step excludes 0 and 1.
 fn open_unit(low: u32, high: u32) -> f64 {
     let bits = (u64::from(high) << 32 | u64::from(low)) >> 12;
     (bits as f64 + 0.5) * (1.0 / 4_503_599_627_370_496.0)
 }
 
-/// Standard normal value of a uniform `p` in (0, 1).
+/// Returns the standard normal quantile of `p` in (0, 1).
 ///
-/// Source: Wichura, M. J. (1988), Algorithm AS 241 (PPND7), Applied Statistics 37(3), 477–484;
-/// about seven digits, plenty for invented data.
+/// Source: Wichura, M. J. (1988), Algorithm AS 241 (PPND7), Applied Statistics 37(3), 477–484. It is accurate to about
+/// seven digits, which is enough for synthetic data.
 pub fn normal(p: f64) -> f64 {
     let q = p - 0.5;
     if q.abs() <= 0.425 {
@@ -71,12 +76,12 @@ pub fn normal(p: f64) -> f64 {
     if q < 0.0 { -x } else { x }
 }
 
-/// Exponential value of mean `mean` for a uniform `p` in (0, 1).
+/// Maps a uniform sample `p` in (0, 1) to an exponential sample with the given mean.
 pub fn exponential(mean: f64, p: f64) -> f64 {
     -mean * math::ln(p)
 }
 
-/// Poisson count of mean `mean` by inversion for a uniform `p`; capped at 200.
+/// Maps a uniform sample `p` to a Poisson sample with the given mean, by inversion. The result is capped at 200.
 pub fn poisson(mean: f64, p: f64) -> u32 {
     let mut probability = math::exp(-mean);
     let mut cumulative = probability;
@@ -89,18 +94,19 @@ pub fn poisson(mean: f64, p: f64) -> u32 {
     count
 }
 
-/// A whole number in `0..n` (n ≥ 1) of a uniform `p` in (0, 1).
+/// Maps a uniform sample `p` in (0, 1) to an integer in `0..n`. Requires `n >= 1`.
 pub fn below(n: u64, p: f64) -> u64 {
     ((p * n as f64) as u64).min(n - 1)
 }
 
-/// A rank in `0..n` with a Zipf-like skew, P(rank) ∝ ln((rank + 2) / (rank + 1)): the floor of a
-/// log-uniform value.
+/// Maps a uniform sample `p` to a Zipf-like rank in `0..n`, by flooring a log-uniform value. The probability of a rank
+/// is proportional to `ln((rank + 2) / (rank + 1))`.
 pub fn zipf(n: u64, p: f64) -> u64 {
     (math::exp(p * math::ln(n as f64 + 1.0)) as u64).clamp(1, n) - 1
 }
 
-/// The index that `p` falls on among `weights` (not negative, their sum `total`).
+/// Maps a uniform sample `p` to an index, with probability proportional to `weights`. The weights are non-negative and
+/// sum to `total`.
 pub fn pick(weights: impl IntoIterator<Item = f64>, total: f64, p: f64) -> usize {
     let mut left = p * total;
     let mut last = 0;
@@ -116,17 +122,17 @@ pub fn pick(weights: impl IntoIterator<Item = f64>, total: f64, p: f64) -> usize
     last
 }
 
-/// Rounded to whole numbers, halves up.
+/// Rounds half up to an integer.
 pub fn whole(x: f64) -> f64 {
     (x + 0.5).floor()
 }
 
-/// Rounded to tenths, halves up.
+/// Rounds half up to one decimal place.
 pub fn tenths(x: f64) -> f64 {
     (x * 10.0 + 0.5).floor() / 10.0
 }
 
-/// Rounded to hundredths, halves up.
+/// Rounds half up to two decimal places.
 pub fn hundredths(x: f64) -> f64 {
     (x * 100.0 + 0.5).floor() / 100.0
 }

@@ -1,5 +1,7 @@
-//! The output folder: claimed before anything is written, so that files of somebody else are never
-//! touched and an interrupted run can be repeated. `_sheaf_generated.json` says what lies in it.
+//! Output directory of a generated table.
+//!
+//! The marker file `_sheaf_generated.json` lists the generated files, and is written before them. This ensures that
+//! unrelated files are never modified, and that an interrupted run can be repeated.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,35 +13,35 @@ use serde::{Deserialize, Serialize};
 
 use super::GenerateOptions;
 
-/// Name of the file that says who wrote the folder. Readers skip names that start with `_` or `.`.
+/// Name of the marker file. Table readers skip names that start with `_` or `.`.
 const MARKER: &str = "_sheaf_generated.json";
 
-/// Content of the marker.
+/// Contents of the marker file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Marker {
     name: String,
     rows: u64,
     seed: u64,
-    /// Every file stands under its final name.
+    /// True once every file has been renamed to its final name.
     complete: bool,
-    /// Files that this or an earlier, interrupted run may have left.
+    /// Files that this run, or an earlier interrupted one, may have written.
     files: BTreeSet<String>,
 }
 
-/// A folder that is ours to fill.
+/// A directory that has been claimed for generated files.
 #[derive(Debug)]
 pub struct Folder {
     path: PathBuf,
     marker: Marker,
-    /// Names of the files by their number.
+    /// File names, indexed by file number.
     names: Vec<String>,
 }
 
 impl Folder {
-    /// Makes the folder or takes over one that an earlier run wrote, and removes what that run left.
+    /// Creates the directory, or takes over one from an earlier run and deletes that run's files.
     pub fn claim(options: &GenerateOptions, path: &Path, names: Vec<String>) -> anyhow::Result<Self> {
         let path = path.to_owned();
-        fs::create_dir_all(&path).with_context(|| format!("create folder `{}`", path.display()))?;
+        fs::create_dir_all(&path).with_context(|| format!("create directory `{}`", path.display()))?;
         let earlier = read_marker(&path)?;
         let left = entries(&path)?;
         refuse_strangers(&path, &left, earlier.as_ref())?;
@@ -51,6 +53,7 @@ impl Folder {
             files: names.iter().cloned().collect(),
         };
         let planned = marker.files.clone();
+        // List the old files in the marker until they are deleted, so that an interruption leaves no unlisted files.
         marker.files.extend(left.iter().filter_map(|name| Some(final_name(name)?.to_owned())));
         let mut folder = Self { path, marker, names };
         folder.write_marker()?;
@@ -62,18 +65,18 @@ impl Folder {
         Ok(folder)
     }
 
-    /// Where a file is written before it is complete.
+    /// Returns the temporary path to which a file is written.
     pub fn temporary(&self, file: u32) -> PathBuf {
         self.path.join(temporary_name(self.name(file)))
     }
 
-    /// Gives a complete file its name.
+    /// Renames a completed file to its final name.
     pub fn publish(&self, file: u32) -> anyhow::Result<()> {
         let (from, to) = (self.temporary(file), self.path.join(self.name(file)));
         fs::rename(&from, &to).with_context(|| format!("rename `{}` to `{}`", from.display(), to.display()))
     }
 
-    /// Says that all files are there.
+    /// Marks the directory as complete.
     pub fn finish(mut self) -> anyhow::Result<()> {
         self.marker.complete = true;
         self.write_marker()
@@ -95,7 +98,7 @@ fn temporary_name(name: &str) -> String {
     format!(".{name}.tmp")
 }
 
-/// The final name of a temporary name, the name itself otherwise; none for the marker.
+/// Returns the final name for a temporary or final file name, or `None` for the marker.
 fn final_name(name: &str) -> Option<&str> {
     let name = name.strip_prefix('.').and_then(|n| n.strip_suffix(".tmp")).unwrap_or(name);
     (name != MARKER).then_some(name)
@@ -108,17 +111,18 @@ fn read_marker(folder: &Path) -> anyhow::Result<Option<Marker>> {
         other => other.with_context(|| format!("read `{}`", path.display()))?,
     };
     let marker = serde_json::from_str(&text).with_context(|| {
-        format!("`{}` is not a marker of generated data: remove the folder or choose another", path.display())
+        format!("`{}` is not a valid marker file for generated data; remove the directory or choose another", path.display())
     })?;
     Ok(Some(marker))
 }
 
 fn entries(folder: &Path) -> anyhow::Result<BTreeSet<String>> {
-    let list = fs::read_dir(folder).with_context(|| format!("list folder `{}`", folder.display()))?;
+    let list = fs::read_dir(folder).with_context(|| format!("list directory `{}`", folder.display()))?;
     let names = list.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-    names.collect::<std::io::Result<_>>().with_context(|| format!("list folder `{}`", folder.display()))
+    names.collect::<std::io::Result<_>>().with_context(|| format!("list directory `{}`", folder.display()))
 }
 
+/// Fails if the directory contains a file that the earlier marker does not list.
 fn refuse_strangers(folder: &Path, left: &BTreeSet<String>, earlier: Option<&Marker>) -> anyhow::Result<()> {
     let ours = |name: &String| match final_name(name) {
         None => true,
@@ -126,7 +130,7 @@ fn refuse_strangers(folder: &Path, left: &BTreeSet<String>, earlier: Option<&Mar
     };
     let Some(stranger) = left.iter().find(|name| !ours(name)) else { return Ok(()) };
     bail!(
-        "folder `{}` holds `{stranger}`, which no run of `sheaf data generate` wrote: choose an empty folder with --out",
+        "directory `{}` contains `{stranger}`, which was not written by `sheaf data generate`; choose an empty directory with --out",
         folder.display()
     )
 }

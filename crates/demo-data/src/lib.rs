@@ -1,6 +1,7 @@
-//! Seeded datasets for demonstrations, tests and benches: `sheaf data generate`. Every value is a
-//! function of seed, size and unit (a row, a patient, a vehicle), so the columns are the same for any number of
-//! threads and files. A dataset is one table or several that belong together.
+//! Synthetic data generators for demos, tests and benchmarks (`sheaf data generate`).
+//!
+//! A dataset has one or more related tables. Every value is a function of the seed, the dataset size and the unit (a
+//! row, a patient, a vehicle), so the data is identical for any number of threads and files.
 
 mod arrays;
 mod card_fraud;
@@ -23,34 +24,34 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use sheaf_learn::number_format;
 
-/// Rows of a file when the number of files is not given.
+/// Target number of rows per file if the number of files is not given.
 const ROWS_PER_FILE: u64 = 250_000;
-/// Most rows that a dataset may have; beyond it the ids of rows lose their meaning as exact floats.
+/// Maximum size of a dataset, chosen so that row IDs can be represented exactly as floats.
 const MAX_ROWS: u64 = 1_000_000_000_000;
-/// Most files of a table.
+/// Maximum number of files per table.
 const MAX_FILES: u32 = 99_999;
 
-/// A dataset that can be generated.
+/// Description of a dataset that can be generated.
 pub struct Dataset {
-    /// What it is called.
+    /// Name on the command line.
     pub name: &'static str,
-    /// What it holds, in one line.
+    /// One-line description for `--help`.
     pub about: &'static str,
-    /// What the number of rows counts.
+    /// Plural noun for what the size counts, such as "patients".
     pub counts: &'static str,
-    /// Usual number of them: a demo that takes seconds.
+    /// Default size, at which the demo runs in seconds.
     pub rows: u64,
-    /// Its tables, the one that is counted first. A single table lies in the chosen folder itself, several in a
-    /// folder each below it.
+    /// Table names, starting with the main table. A single table is written to the output directory itself; several
+    /// tables get one subdirectory each.
     pub tables: &'static [&'static str],
     build: fn(rows: u64, seed: u64) -> Vec<Box<dyn Table>>,
 }
 
-/// The datasets there are.
+/// All available datasets.
 pub const DATASETS: &[Dataset] = &[
     Dataset {
         name: "card-fraud",
-        about: "card transactions of half a year with 0.2-0.5 % fraud: skewed merchants, heavy tails, nulls",
+        about: "fraud detection: six months of card transactions with 0.2-0.5% fraud, skewed merchants, heavy tails and nulls",
         counts: "transactions",
         rows: 1_000_000,
         tables: card_fraud::TABLES,
@@ -58,7 +59,7 @@ pub const DATASETS: &[Dataset] = &[
     },
     Dataset {
         name: "churn",
-        about: "subscribers of a meal kit with five tables of events: who leaves within a month?",
+        about: "churn prediction: meal kit subscribers with five event tables; predict who cancels within a month",
         counts: "customers",
         rows: 4_000,
         tables: churn::TABLES,
@@ -66,7 +67,7 @@ pub const DATASETS: &[Dataset] = &[
     },
     Dataset {
         name: "click-logs",
-        about: "advertisements that were shown: 13 counts, 26 categories of up to millions of values: who clicks?",
+        about: "click-through prediction: ad impressions with 13 count and 26 categorical features of up to millions of values",
         counts: "impressions",
         rows: 500_000,
         tables: click_logs::TABLES,
@@ -74,7 +75,7 @@ pub const DATASETS: &[Dataset] = &[
     },
     Dataset {
         name: "demand",
-        about: "what bakeries sold of each product in two years, closed days left out: how much is sold on a day?",
+        about: "demand forecasting: two years of daily bakery sales per product, without rows for closed days",
         counts: "products",
         rows: 300,
         tables: demand::TABLES,
@@ -82,7 +83,7 @@ pub const DATASETS: &[Dataset] = &[
     },
     Dataset {
         name: "diabetes-risk",
-        about: "patients with visits, lab results, medications and diagnoses: who gets diabetes within five years?",
+        about: "risk prediction: patients with visits, lab results, medications and diagnoses; predict diabetes within five years",
         counts: "patients",
         rows: 50_000,
         tables: diabetes_risk::TABLES,
@@ -90,7 +91,7 @@ pub const DATASETS: &[Dataset] = &[
     },
     Dataset {
         name: "search-ranking",
-        about: "documents found for queries to a shop's search, graded 0 to 4: which belong on top?",
+        about: "learning to rank: results of a shop's search queries, with relevance grades from 0 to 4",
         counts: "queries",
         rows: 5_000,
         tables: search_ranking::TABLES,
@@ -98,7 +99,7 @@ pub const DATASETS: &[Dataset] = &[
     },
     Dataset {
         name: "vehicle-sensors",
-        about: "readings of delivery vans every 20 minutes with maintenance: how far until the drive belt is replaced?",
+        about: "predictive maintenance: van sensor readings every 20 minutes; predict the distance until the drive belt is replaced",
         counts: "readings",
         rows: 500_000,
         tables: vehicle_sensors::TABLES,
@@ -106,42 +107,42 @@ pub const DATASETS: &[Dataset] = &[
     },
 ];
 
-/// What to generate, and where.
+/// Options for generating a dataset.
 #[derive(Debug, Clone)]
 pub struct GenerateOptions {
-    /// A name of [`DATASETS`].
+    /// Name of one of the [`DATASETS`].
     pub name: String,
-    /// Number of what the dataset counts, 1 to 10¹².
+    /// Size of the dataset, from 1 to 10¹², in the dataset's own unit (transactions, patients, ...).
     pub rows: u64,
-    /// Seed of all values.
+    /// Random seed.
     pub seed: u64,
-    /// Folder for the files; made if it is not there. A table's folder that holds anything else is refused.
+    /// Output directory; created if it does not exist. A table directory that contains unrelated files is rejected.
     pub out: PathBuf,
-    /// Number of Parquet files of each table, 1 to 99,999 and not above what it is made of; absent: one per 250,000
-    /// rows, four if that is fewer. Tables in CSV are one file.
+    /// Number of Parquet files per table, from 1 to 99,999 and at most the number of units. The default is one per
+    /// 250,000 rows, and at least four. A CSV table is always one file.
     pub files: Option<u32>,
-    /// Threads that write, a file each at a time; 0: as many as the machine has.
+    /// Number of threads, each of which writes one file at a time; 0 uses all cores.
     pub threads: usize,
 }
 
-/// What was generated.
+/// Summary of a generated dataset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Generated {
-    /// Rows written, of all tables.
+    /// Total number of rows in all tables.
     pub rows: u64,
-    /// Files written, of all tables.
+    /// Total number of files in all tables.
     pub files: u32,
     /// Size of all files in bytes.
     pub bytes: u64,
-    /// What is worth knowing, to be shown in this order: (what, value).
+    /// Statistics to display, in order, as (label, value) pairs.
     pub facts: Vec<(String, String)>,
 }
 
-/// Whoever is told how far it is.
+/// Receives progress updates during generation.
 pub trait Watch: Sync {
-    /// The next table begins: `units` of what `noun` says are to be made.
+    /// Reports the start of a table with `units` units. `noun` is their plural name, such as "patients".
     fn table(&self, name: &str, units: u64, noun: &'static str);
-    /// So many more are made. Called from several threads.
+    /// Reports that `units` more units were generated. Called from several threads.
     fn made(&self, units: u64);
 }
 
@@ -153,12 +154,12 @@ impl<F: Fn(u64) + Sync> Watch for F {
     }
 }
 
-/// What a table's files are.
+/// File format of a generated table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Layout {
-    /// As many Parquet files as asked for.
+    /// The requested number of Parquet files.
     Parquet,
-    /// One CSV file with a header: master data as other systems hand it over.
+    /// One CSV file with a header, like master data exported from another system.
     Csv,
 }
 
@@ -171,58 +172,61 @@ impl Layout {
     }
 }
 
-/// A table whose units can be made anywhere, in any order. A unit is what has to be made at once: a row, or all
-/// rows of a patient.
+/// Generates the rows of one table.
+///
+/// A unit is the smallest set of rows that is generated together, such as one row or all rows of a patient. Units are
+/// independent and can be generated in any order.
 trait Table: Sync {
-    /// Its name: one of the dataset's tables.
+    /// Returns the table name, which is listed in the dataset's `tables`.
     fn name(&self) -> &'static str;
-    /// Columns of every batch.
+    /// Returns the schema of every batch.
     fn schema(&self) -> SchemaRef;
-    /// Number of units.
+    /// Returns the number of units.
     fn units(&self) -> u64;
-    /// What units are, in the plural.
+    /// Returns the plural name of the units.
     fn noun(&self) -> &'static str {
         "rows"
     }
-    /// About how many rows a unit has; 1 or more.
+    /// Returns the approximate number of rows per unit; at least 1.
     fn rows_per_unit(&self) -> u64 {
         1
     }
-    /// What its files are.
+    /// Returns the file format.
     fn layout(&self) -> Layout {
         Layout::Parquet
     }
-    /// The rows of some units.
+    /// Generates the rows of a range of units.
     fn batch(&self, units: Range<u64>) -> anyhow::Result<RecordBatch>;
 }
 
-/// The dataset of a name.
+/// Looks up a dataset by name.
 ///
 /// # Errors
-/// There is none of that name.
+/// Fails if there is no dataset with that name.
 pub fn dataset(name: &str) -> anyhow::Result<&'static Dataset> {
     let Some(found) = DATASETS.iter().find(|d| d.name == name) else {
         let known: Vec<&str> = DATASETS.iter().map(|d| d.name).collect();
-        bail!("dataset `{name}` is not known: there are {}", known.join(", "))
+        bail!("unknown dataset `{name}`; available datasets: {}", known.join(", "))
     };
     Ok(found)
 }
 
-/// Writes the dataset.
+/// Generates a dataset and writes it to disk.
 ///
 /// # Errors
-/// Options out of range, a folder that holds files of somebody else, and whatever the file system says.
+/// Fails if an option is out of range, if an output directory contains unrelated files, or on an I/O error.
 pub fn generate(options: &GenerateOptions, watch: &dyn Watch) -> anyhow::Result<Generated> {
     let dataset = dataset(&options.name)?;
     ensure!(
         (1..=MAX_ROWS).contains(&options.rows),
-        "cannot generate {} {}: give a number from 1 to {}",
+        "cannot generate {} {}: the number must be from 1 to {}",
         number_format::count(options.rows),
         dataset.counts,
         number_format::count(MAX_ROWS)
     );
     let tables = (dataset.build)(options.rows, options.seed);
     let plans: Vec<writer::Plan> = tables.iter().map(|t| plan(options, t.as_ref())).collect::<anyhow::Result<_>>()?;
+    // Claim all directories first, so that a conflict is found before any data is written.
     let mut folders = Vec::new();
     for (table, plan) in tables.iter().zip(&plans) {
         let path = path(options, dataset, table.name());
@@ -244,7 +248,7 @@ pub fn generate(options: &GenerateOptions, watch: &dyn Watch) -> anyhow::Result<
     })
 }
 
-/// One table that stands on disk.
+/// A table that has been written to disk.
 struct Written {
     name: &'static str,
     schema: SchemaRef,
@@ -252,7 +256,7 @@ struct Written {
     tally: writer::Tally,
 }
 
-/// Folder of a table.
+/// Returns the output directory of a table.
 fn path(options: &GenerateOptions, dataset: &Dataset, table: &str) -> PathBuf {
     if dataset.tables.len() == 1 { options.out.clone() } else { options.out.join(table) }
 }
@@ -273,14 +277,15 @@ fn files(options: &GenerateOptions, table: &dyn Table) -> anyhow::Result<u32> {
     let files = options.files.unwrap_or(usual);
     ensure!(
         (1..=MAX_FILES).contains(&files) && u64::from(files) <= units,
-        "cannot write {} {noun} into {files} files: give 1 to {MAX_FILES} files and not more than there are {noun}",
+        "cannot write {} {noun} into {files} files: the number of files must be from 1 to {MAX_FILES}, and at most the number of {noun}",
         number_format::count(units),
         noun = table.noun()
     );
     Ok(if table.layout() == Layout::Csv { 1 } else { files })
 }
 
-/// Rows, files and bytes, then the share of each flag and of the nulls of each column that has any.
+/// Returns the statistics to display: rows, files, size and seed, the rate of true values in each Boolean column, and
+/// the null rate of each column that has nulls.
 fn facts(options: &GenerateOptions, written: &[Written]) -> Vec<(String, String)> {
     let mut facts = match written {
         [only] => {

@@ -1,5 +1,6 @@
-//! Writes a table as Parquet or CSV files, a thread per file at a time; each thread holds at most one row
-//! group, encoded, and one batch.
+//! Parallel Parquet and CSV writer for generated tables.
+//!
+//! Each thread writes one file at a time. It holds at most one encoded row group and one batch in memory.
 
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
@@ -16,30 +17,30 @@ use parquet::file::properties::WriterProperties;
 use super::folder::Folder;
 use super::{Layout, Table};
 
-/// Rows of a Parquet row group.
+/// Number of rows per Parquet row group.
 const ROW_GROUP_ROWS: usize = 100_000;
-/// Rows made at a time, about.
+/// Approximate number of rows generated per batch.
 const BATCH_ROWS: u64 = 8_192;
 
-/// How much is written by how many.
+/// The division of a table into files and threads.
 pub struct Plan {
-    /// Units of the table.
+    /// Number of units in the table.
     pub units: u64,
-    /// About how many rows a unit has.
+    /// Approximate number of rows per unit.
     pub rows_per_unit: u64,
-    /// Files, not more than units.
+    /// Number of files; at most `units`.
     pub files: u32,
-    /// Threads.
+    /// Number of writer threads.
     pub threads: usize,
 }
 
 impl Plan {
-    /// Names of the files.
+    /// Returns the file names in order.
     pub fn file_names(&self, layout: Layout) -> Vec<String> {
         (0..self.files).map(|file| format!("part-{file:05}.{}", layout.extension())).collect()
     }
 
-    /// The units of a file: as even as whole numbers allow.
+    /// Returns the range of units in a file. Units are divided as evenly as possible.
     fn units_of(&self, file: u32) -> Range<u64> {
         let edge = |file: u32| (u128::from(self.units) * u128::from(file) / u128::from(self.files)) as u64;
         edge(file)..edge(file + 1)
@@ -50,16 +51,16 @@ impl Plan {
     }
 }
 
-/// What was counted on the way.
+/// Statistics collected while writing a table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Rows.
+    /// Number of rows.
     pub rows: u64,
-    /// Size of all files.
+    /// Total size of the files in bytes.
     pub bytes: u64,
-    /// Nulls by column; none for columns that cannot be null.
+    /// Null count per column; `None` for non-nullable columns.
     pub nulls: Vec<Option<u64>>,
-    /// True values by column; none for columns that are not flags.
+    /// Count of true values per column; `None` for non-Boolean columns.
     pub trues: Vec<Option<u64>>,
 }
 
@@ -92,8 +93,9 @@ fn add_counts(into: &mut Vec<Option<u64>>, from: &[Option<u64>]) {
     }
 }
 
-/// Writes all files; the first error stops the others at their next batch. `progress` is called from several
-/// threads with the number of units just made.
+/// Writes all files of a table. The first error stops the other threads at their next batch.
+///
+/// `progress` is called from several threads with the number of units just generated.
 pub fn write(table: &dyn Table, plan: &Plan, folder: &Folder, progress: &(dyn Fn(u64) + Sync)) -> anyhow::Result<Tally> {
     let next = AtomicU32::new(0);
     let stop = AtomicBool::new(false);
@@ -148,7 +150,7 @@ impl FileJob<'_> {
             start = end;
         }
         output.close().with_context(|| format!("close `{}`", path.display()))?;
-        tally.bytes = std::fs::metadata(&path).with_context(|| format!("look at `{}`", path.display()))?.len();
+        tally.bytes = std::fs::metadata(&path).with_context(|| format!("read the metadata of `{}`", path.display()))?.len();
         if start == units.end {
             self.folder.publish(self.file)?;
         }
@@ -156,7 +158,7 @@ impl FileJob<'_> {
     }
 }
 
-/// A file being written.
+/// An open Parquet or CSV file writer.
 enum Output {
     Parquet(Box<ArrowWriter<File>>),
     Csv(Box<arrow::csv::Writer<BufWriter<File>>>),

@@ -1,5 +1,5 @@
-//! Generated data on disk: the same columns for any number of threads and files, folders of others left
-//! alone, interrupted runs repeatable.
+//! Tests of data generation: output is identical for any number of threads and files, unrelated files are never
+//! modified, and interrupted runs can be repeated.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// All rows of a folder, in the order of the files' names.
+/// Reads all rows in a directory, in file name order.
 fn read(folder: &Path) -> RecordBatch {
     let mut batches = Vec::new();
     for file in files(folder) {
@@ -57,7 +57,7 @@ fn columns_do_not_depend_on_threads_or_files() {
     assert_ne!(read(&other), expected);
 }
 
-/// A change of any value is another dataset, and figures that were published for it no longer hold.
+/// Golden values: any change gives a different dataset, which invalidates the results published for it.
 #[test]
 fn values_are_pinned() {
     let folder = tempfile::tempdir().unwrap();
@@ -122,19 +122,19 @@ fn own_folders_are_replaced_and_those_of_others_refused() {
     assert_eq!(files(&out).len(), 2);
     fs::write(out.join("notes.txt"), "mine").unwrap();
     let error = quietly(&options(&out)).unwrap_err().to_string();
-    assert!(error.contains("holds `notes.txt`, which no run of `sheaf data generate` wrote"), "{error}");
+    assert!(error.contains("contains `notes.txt`, which was not written by `sheaf data generate`"), "{error}");
     assert_eq!(read(&out).num_rows(), 100, "nothing was touched");
 
     let foreign = folder.path().join("foreign");
     fs::create_dir(&foreign).unwrap();
     fs::write(foreign.join("part-00000.parquet"), "not ours").unwrap();
     let error = quietly(&options(&foreign)).unwrap_err().to_string();
-    assert!(error.contains("holds `part-00000.parquet`"), "{error}");
+    assert!(error.contains("contains `part-00000.parquet`"), "{error}");
 
     let file = folder.path().join("file");
     fs::write(&file, "a file").unwrap();
     let error = format!("{:#}", quietly(&options(&file)).unwrap_err());
-    assert!(error.contains("create folder"), "{error}");
+    assert!(error.contains("create directory"), "{error}");
 }
 
 #[test]
@@ -159,18 +159,18 @@ fn bad_options_are_refused_with_the_remedy() {
         change(&mut options);
         let error = quietly(&options).unwrap_err().to_string();
         assert!(error.contains(message), "{error}");
-        assert!(!options.out.exists(), "nothing is created for options that are refused");
+        assert!(!options.out.exists(), "nothing is created for invalid options");
     };
-    refused(&|o| o.rows = 0, "cannot generate 0 transactions: give a number from 1 to 1,000,000,000,000");
+    refused(&|o| o.rows = 0, "cannot generate 0 transactions: the number must be from 1 to 1,000,000,000,000");
     refused(
         &|o| o.name = "card-frauds".into(),
-        "dataset `card-frauds` is not known: there are card-fraud, churn, click-logs, demand, diabetes-risk, search-ranking, vehicle-sensors",
+        "unknown dataset `card-frauds`; available datasets: card-fraud, churn, click-logs, demand, diabetes-risk, search-ranking, vehicle-sensors",
     );
     refused(&|o| o.files = Some(0), "cannot write 20,011 rows into 0 files");
     refused(&|o| (o.rows, o.files) = (3, Some(4)), "cannot write 3 rows into 4 files");
     refused(
         &|o| (o.name, o.files) = ("vehicle-sensors".into(), Some(11)),
-        "cannot write 10 vehicles into 11 files: give 1 to 99999 files and not more than there are vehicles",
+        "cannot write 10 vehicles into 11 files: the number of files must be from 1 to 99999, and at most the number of vehicles",
     );
 }
 
@@ -189,7 +189,7 @@ fn several(name: &str, rows: u64, out: &Path) -> GenerateOptions {
     GenerateOptions { name: name.into(), rows, ..options(out) }
 }
 
-/// Every file below a folder with its bytes, by path.
+/// Returns the contents of every file under a directory, keyed by relative path.
 fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(folder).unwrap() {
@@ -212,7 +212,7 @@ fn tables_do_not_depend_on_threads_or_files() {
         let (one, four, other) = (folder.path().join("one"), folder.path().join("four"), folder.path().join("other"));
         let written = quietly(&several(name, rows, &one)).unwrap();
         quietly(&GenerateOptions { threads: 4, ..several(name, rows, &four) }).unwrap();
-        assert!(contents(&one) == contents(&four), "{name}: other bytes with four threads");
+        assert!(contents(&one) == contents(&four), "{name}: the files differ with four threads");
         quietly(&GenerateOptions { threads: 3, files: Some(7), ..several(name, rows, &other) }).unwrap();
         let dataset = DATASETS.iter().find(|d| d.name == name).unwrap();
         let mut all = 0;
@@ -226,7 +226,7 @@ fn tables_do_not_depend_on_threads_or_files() {
             }
             assert_eq!((parquet.len(), files(&other.join(table)).len()), (4, 7));
             let rows = read(&one.join(table));
-            assert_eq!(rows, read(&other.join(table)), "{name}: other rows of {table} in seven files");
+            assert_eq!(rows, read(&other.join(table)), "{name}: the rows of {table} differ with seven files");
             all += rows.num_rows() as u64;
         }
         assert_eq!(written.rows, all);
@@ -261,7 +261,7 @@ fn facts_of_several_tables_say_which() {
     assert_eq!(written.facts[1].1.replace(',', ""), format!("{rows} rows in 4 files"));
 }
 
-/// A table's folder that holds something else is refused before any table is touched.
+/// A table directory with unrelated files is rejected before any table is written.
 #[test]
 fn a_table_of_somebody_else_is_left_alone() {
     let folder = tempfile::tempdir().unwrap();
@@ -269,11 +269,11 @@ fn a_table_of_somebody_else_is_left_alone() {
     fs::create_dir_all(out.join("diagnoses")).unwrap();
     fs::write(out.join("diagnoses/notes.txt"), "mine").unwrap();
     let error = quietly(&several("diabetes-risk", 100, &out)).unwrap_err().to_string();
-    assert!(error.contains("holds `notes.txt`"), "{error}");
+    assert!(error.contains("contains `notes.txt`"), "{error}");
     assert!(files(&out.join("visits")).is_empty());
 }
 
-/// Like `values_are_pinned`: figures in the examples' texts were measured on these values.
+/// Golden values, as in `values_are_pinned`. The results in the examples' READMEs were measured on this data.
 #[test]
 fn values_of_several_tables_are_pinned() {
     let folder = tempfile::tempdir().unwrap();

@@ -14,17 +14,17 @@ use sheaf_learn::hash;
 
 use crate::{rowid, types, vectors};
 
-/// Rows of a source batch. Batches are cut at multiples of it from the start of their load unit, whatever
-/// part of the unit is read, so that a batch-wise evaluation sees the same batches everywhere.
+/// Number of rows in a source batch. Batch boundaries are multiples of this from the start of the load unit, regardless
+/// of which part is read, so every worker evaluates identical batches.
 pub const BATCH_ROWS: usize = 8192;
 
-/// A key of 16 bytes as people write it: `8-4-4-4-12`.
+/// Formats 16 bytes as a UUID in `8-4-4-4-12` form.
 fn uuid(key: &[u8]) -> String {
     let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
     [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &hex[part]).join("-")
 }
 
-/// Casts without turning what does not fit into nulls.
+/// Casts an array, failing on values that do not fit instead of turning them into nulls.
 pub fn cast_strict(array: &ArrayRef, to: &DataType) -> Result<ArrayRef, DataFusionError> {
     if array.data_type() == to {
         return Ok(Arc::clone(array));
@@ -38,7 +38,7 @@ pub fn cast_strict(array: &ArrayRef, to: &DataType) -> Result<ArrayRef, DataFusi
     Ok(cast_with_options(array, to, &CastOptions { safe: false, ..Default::default() })?)
 }
 
-/// A batch that may have no columns.
+/// Builds a batch with an explicit row count, so that it may have no columns.
 pub fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch, DataFusionError> {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     Ok(RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options)?)
@@ -47,7 +47,7 @@ pub fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<
 /// The nanoseconds in a day.
 pub const DAY_NS: i64 = 86_400_000_000_000;
 
-/// Dates or times as nanoseconds, the first or last of them for those beyond; `None` for other values.
+/// Converts dates or timestamps to nanoseconds, saturating at the ends of the range. Returns `None` for other types.
 pub fn in_range(values: &ArrayRef) -> Option<ArrayRef> {
     let (times, zone): (TimestampNanosecondArray, _) = match values.data_type() {
         DataType::Date32 => (values.as_primitive::<Date32Type>().unary(|days| i64::from(days).saturating_mul(DAY_NS)), None),
@@ -58,7 +58,7 @@ pub fn in_range(values: &ArrayRef) -> Option<ArrayRef> {
                 TimeUnit::Millisecond => 1_000_000,
                 TimeUnit::Microsecond | TimeUnit::Nanosecond => 1_000,
             };
-            // A time is a whole number to Arrow: this only takes the type away.
+            // Arrow stores timestamps as integers, so this cast changes only the type.
             let numbers: PrimitiveArray<Int64Type> = cast(values, &DataType::Int64).ok()?.as_primitive().clone();
             (numbers.unary(|time| time.saturating_mul(factor)), zone.clone())
         }
@@ -67,7 +67,7 @@ pub fn in_range(values: &ArrayRef) -> Option<ArrayRef> {
     Some(Arc::new(times.with_timezone_opt(zone)))
 }
 
-/// Floats as they are stored: −0.0 becomes 0.0, every NaN the one NaN.
+/// Canonicalizes floats for storage: -0.0 becomes 0.0, and all NaNs get the same bit pattern.
 pub fn canonical_values(array: &ArrayRef) -> ArrayRef {
     match array.data_type() {
         DataType::List(item) => {
@@ -83,7 +83,7 @@ pub fn canonical_values(array: &ArrayRef) -> ArrayRef {
     }
 }
 
-/// Columns of prepared rows for those that a query gives.
+/// Returns the prepared schema for a query's output schema. Rejects unsupported types and reserved or duplicate names.
 pub fn prepared_schema(given: &Schema, path: &str) -> Result<SchemaRef, JobError> {
     let field = |field: &Arc<Field>| match types::prepared_type(field.data_type()) {
         Some(data_type) => Ok(Field::new(field.name(), data_type, true)),
@@ -100,8 +100,8 @@ pub fn prepared_schema(given: &Schema, path: &str) -> Result<SchemaRef, JobError
             return Err(JobError::at(path, format!("the column name `{}` is reserved", rowid::ROW_ID)).hint("rename it with AS"));
         }
         if !names.insert(field.name()) {
-            return Err(JobError::at(path, format!("column `{}` stands twice in the result", field.name()))
-                .hint("name one of them with AS"));
+            return Err(JobError::at(path, format!("duplicate column name `{}` in the result", field.name()))
+                .hint("rename one of them with AS"));
         }
     }
     Ok(Arc::new(Schema::new(fields)))

@@ -22,7 +22,7 @@ const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
 /// A value that does not fit the type of its column.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("column `{column}` holds {value:.60}; the model knows {}", describe(.expected))]
+#[error("column `{column}` contains {value:.60}; the model expects {}", describe(.expected))]
 pub struct ConversionError {
     /// The name of the column.
     pub column: String,
@@ -37,25 +37,25 @@ pub struct ConversionError {
 fn describe(expected: &DataType) -> String {
     let name = types::name(expected);
     match expected {
-        DataType::Boolean => "booleans there, so pass true, false, 0 or 1".to_owned(),
-        DataType::Utf8 => "text there, so pass the column as text, spelled as in training".to_owned(),
-        DataType::Int64 => "integers there".to_owned(),
-        DataType::Date32 => "dates there, so pass a date without a time of day, such as \"2026-04-01\"".to_owned(),
-        DataType::Timestamp(..) => "timestamps there, so pass a time as text, such as \"2026-04-01T09:30:00Z\"".to_owned(),
-        DataType::List(_) => "lists of numbers there".to_owned(),
-        integer if integer.is_integer() => format!("integers of the type {name} there"),
-        _ => format!("numbers of the type {name} there"),
+        DataType::Boolean => "booleans, so pass true, false, 0 or 1".to_owned(),
+        DataType::Utf8 => "strings, so pass the column as text, formatted as in training".to_owned(),
+        DataType::Int64 => "integers".to_owned(),
+        DataType::Date32 => "dates, so pass a date without a time of day, such as \"2026-04-01\"".to_owned(),
+        DataType::Timestamp(..) => "timestamps, so pass a string such as \"2026-04-01T09:30:00Z\"".to_owned(),
+        DataType::List(_) => "lists of numbers".to_owned(),
+        integer if integer.is_integer() => format!("integers of type {name}"),
+        _ => format!("numbers of type {name}"),
     }
 }
 
-/// Returns how values are spelled in text that does not come from a CSV table: ISO dates, decimal points, and the usual
-/// words for missing values.
+/// Returns the parsing options for strings that do not come from a CSV table: ISO dates, decimal points, and the usual
+/// markers for missing values.
 pub fn default_spelling() -> CsvOptions {
     CsvOptions { lenient: true, ..CsvOptions::default() }
 }
 
-/// Converts a column to the type `to`. Text is parsed like a CSV field with the options `spelling`. Floats are rounded
-/// to a narrower float type. A column of missing values converts to any type.
+/// Converts a column to the type `to`. Strings are parsed like CSV fields using `options`. Floats are rounded to a
+/// narrower float type. A column of missing values converts to any type.
 ///
 /// # Errors
 /// Returns the first value that has no equivalent in `to`.
@@ -91,7 +91,8 @@ fn is_discrete(kind: &DataType) -> bool {
     kind.is_integer() || *kind == DataType::Boolean
 }
 
-/// Rewrites the integers that are spelled as floats, such as "3e0" and "1.0", as plain digits. Other strings are unchanged.
+/// Rewrites integers that are formatted as floats, such as "3e0" and "1.0", as plain digits. Other strings are
+/// unchanged.
 fn respell_integers(texts: &StringArray, spelling: &CsvOptions) -> ArrayRef {
     let has_decimal_points = spelling.decimal.is_none_or(|sign| sign == '.') && spelling.thousands != Some('.');
     let parse = |text: &str| {

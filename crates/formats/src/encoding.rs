@@ -1,4 +1,4 @@
-//! How the columns of a Parquet file are encoded.
+//! Parquet writer settings: compression and per-column encodings.
 
 use std::collections::HashSet;
 
@@ -7,13 +7,15 @@ use arrow::datatypes::{DataType, Float32Type, Float64Type, Schema};
 use parquet::basic::{Compression, Encoding};
 use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
 
-/// Values of a column that are looked at.
+/// Number of leading values that are sampled to estimate a column's cardinality.
 const LOOKED_AT: usize = 256;
-/// Times that a value must stand in a row group, on average, for a dictionary to be made.
+/// Average number of occurrences per value in a row group above which dictionary encoding is used.
 const REPEATS: usize = 4;
 
-/// For row groups of about `group_rows` rows that begin with these: Snappy, and dictionaries but for floats that seldom repeat. Making those took a tenth of a
-/// job's time, and the file larger.
+/// Returns writer properties for row groups of about `group_rows` rows, based on the `first` batch.
+///
+/// Uses Snappy, and dictionary encoding except for float columns that rarely repeat. Dictionaries for those columns
+/// cost about a tenth of a job's time and make the file larger.
 pub fn properties(first: &RecordBatch, group_rows: usize) -> WriterPropertiesBuilder {
     let columns = first.schema_ref().fields().iter().zip(first.columns());
     let plain = columns.filter(|(_, column)| seldom_repeats(column, group_rows)).map(|(field, _)| field.name().as_str());
@@ -21,7 +23,8 @@ pub fn properties(first: &RecordBatch, group_rows: usize) -> WriterPropertiesBui
     plain.fold(all, |all, name| all.set_column_dictionary_enabled(name.into(), false))
 }
 
-/// For few rows that a job reads back at once: nothing that takes longer than to write and read the bytes that it saves.
+/// Returns writer properties for small files that the job reads back immediately: no compression, and only cheap
+/// encodings.
 pub fn light(columns: &Schema) -> WriterPropertiesBuilder {
     let all = WriterProperties::builder().set_compression(Compression::UNCOMPRESSED);
     columns.fields().iter().filter(|field| field.data_type().is_primitive()).fold(all, |all, field| {
@@ -31,7 +34,9 @@ pub fn light(columns: &Schema) -> WriterPropertiesBuilder {
     })
 }
 
-/// Among m values that are drawn from d, about m² / 2d were there before (the birthday problem).
+/// Returns whether a float column has too many distinct values for dictionary encoding.
+///
+/// A sample of `m` values from `d` distinct ones contains about `m² / 2d` repeats (the birthday problem).
 fn seldom_repeats(column: &ArrayRef, rows: usize) -> bool {
     let first: Vec<u64> = match column.data_type() {
         DataType::Float64 => column.as_primitive::<Float64Type>().iter().flatten().take(LOOKED_AT).map(f64::to_bits).collect(),

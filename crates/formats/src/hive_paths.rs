@@ -2,10 +2,10 @@
 
 use percent_encoding::percent_decode_str;
 
-/// What Hive writes for null.
+/// The directory value that Hive writes for null.
 const NULL: &str = "__HIVE_DEFAULT_PARTITION__";
 
-/// Names and values of the folders above a file; null is absent.
+/// Returns the column name and the unescaped value of each `name=value` directory in a path. `None` is null.
 pub(crate) fn folders(path: &str) -> Vec<(&str, Option<String>)> {
     let folders = path.rsplit_once('/').map_or("", |(folders, _)| folders);
     let told = folders.split('/').filter_map(|folder| {

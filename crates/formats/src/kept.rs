@@ -1,5 +1,7 @@
-//! What a pass over pinned files found, kept for whoever asks next: a job is looked at when it is submitted, when it is accepted and
-//! when it runs, often in one process, and a pass over text may take longer than the training.
+//! An in-process cache of schema inference results.
+//!
+//! A job's tables are opened when it is submitted, when it is accepted and when it runs, often in the same process.
+//! Each time would otherwise need a full pass over the text files, which can take longer than the training.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,10 +11,11 @@ use sha2::{Digest, Sha256};
 
 use crate::pin::PinnedFile;
 
-/// Passes that are kept.
+/// The maximum number of entries in each cache.
 const MOST: usize = 64;
 
-/// The last passes of one kind. What they found follows from the files as they are pinned, and from how they were asked.
+/// A first-in, first-out cache of the results of one kind of pass over files. A result depends only on the pinned files
+/// and the options, so [`cache_key`] identifies it.
 pub(crate) struct Kept<T>(Mutex<VecDeque<(String, Arc<T>)>>);
 
 impl<T> Kept<T> {
@@ -20,13 +23,13 @@ impl<T> Kept<T> {
         Self(Mutex::new(VecDeque::new()))
     }
 
-    /// What is known of files; nothing where a store says nothing of their content.
+    /// Returns the cached result. Without a key, that is for files without an ETag, there is none.
     pub(crate) fn get(&self, key: Option<&str>) -> Option<Arc<T>> {
         let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         kept.iter().find(|(known, _)| Some(known.as_str()) == key).map(|(_, found)| Arc::clone(found))
     }
 
-    /// Keeps what a pass found.
+    /// Caches a result if it has a key, evicting the oldest entry if the cache is full, and returns it.
     pub(crate) fn put(&self, key: Option<String>, found: T) -> Arc<T> {
         let found = Arc::new(found);
         if let Some(key) = key {

@@ -1,5 +1,5 @@
-//! Pinned Parquet files: footers, and the columns of row groups as Arrow batches, cast to the types under which
-//! SQL sees them.
+//! Parquet file reader: reads the footer of a pinned file, and decodes row groups to Arrow batches with the column
+//! types that SQL sees.
 
 mod footer;
 mod footer_task;
@@ -31,7 +31,7 @@ use crate::types;
 pub(crate) use footer_task::FooterTask;
 pub use summary::FooterSummary;
 
-/// Most rows of a file, far above any real one: so many files as can be numbered add up to no overflow.
+/// The maximum number of rows in a file. It is far above any real file, and guards sums of row counts against overflow.
 const MOST_ROWS: u64 = 1 << 48;
 
 /// An open Parquet file with its footer.
@@ -48,13 +48,14 @@ impl ParquetFile {
         Self::of(file.open(stores)?).await
     }
 
-    /// As [`ParquetFile::open`], of a file that is open.
+    /// Like [`ParquetFile::open`], for a pinned file that is already open.
     pub(crate) async fn of(object: PinnedObject) -> Result<Self, DataError> {
         let pinned = object.file().clone();
         let file = &pinned;
         let mut reader = ObjectReader(object.clone());
         let options = ArrowReaderOptions::new();
-        // The decoder is fed what a stranger wrote: a panic in it is a broken file, not a broken process.
+        // The file is untrusted input, so a panic in the decoder is reported as a corrupt file and does not end the
+        // process.
         let load = std::panic::AssertUnwindSafe(ArrowReaderMetadata::load_async(&mut reader, options)).catch_unwind();
         let (footer, is_retyped) = match load.await {
             Ok(footer) => {
@@ -72,17 +73,17 @@ impl ParquetFile {
         Ok(opened)
     }
 
-    /// Columns of the file.
+    /// Returns the Arrow schema of the file.
     pub fn schema(&self) -> &SchemaRef {
         self.footer.schema()
     }
 
-    /// Names of the columns, each of which stands once.
+    /// Returns the column names, with a numeric suffix added to duplicates.
     pub(crate) fn names(&self) -> Vec<String> {
         types::numbered(&self.schema().fields().iter().map(|field| field.name().clone()).collect::<Vec<_>>())
     }
 
-    /// The name of the type under which SQL sees a column.
+    /// Returns the name of the type that a column has in SQL.
     pub fn kind(&self, column: usize) -> String {
         let (field, stored) = (self.schema().field(column), self.footer.parquet_schema().root_schema().get_fields().get(column));
         let mark = stored.and_then(|stored| stored.get_basic_info().logical_type_ref());
@@ -93,17 +94,18 @@ impl ParquetFile {
         }
     }
 
-    /// Whether some column is read under another name or as another type than the file says.
+    /// Returns whether any column is read under a different name or type than the file declares.
     pub(crate) fn is_retyped(&self) -> bool {
         self.is_retyped
     }
 
-    /// The footer.
+    /// Returns the decoded footer.
     pub fn metadata(&self) -> &ParquetMetaData {
         self.footer.metadata()
     }
 
-    /// Whether the least and greatest values of a column of bytes are text, as far as the footer has them: they may be cut.
+    /// Returns whether the min and max statistics of a binary column are valid UTF-8, allowing for truncation in the
+    /// middle of a character.
     fn may_be_text(&self, column: usize) -> bool {
         let leaves = find_leaves(self.footer.metadata(), column);
         let is_text = |bytes: &[u8]| std::str::from_utf8(bytes).err().is_none_or(|error| error.error_len().is_none());
@@ -112,15 +114,16 @@ impl ParquetFile {
         known.all(|known| [known.min_bytes_opt(), known.max_bytes_opt()].into_iter().flatten().all(is_text))
     }
 
-    /// Rows of each row group.
+    /// Returns the number of rows in each row group.
     pub fn row_groups(&self) -> impl Iterator<Item = u64> {
         self.footer.metadata().row_groups().iter().map(|g| u64::try_from(g.num_rows()).unwrap_or_default())
     }
 
+    /// Rejects a footer with impossible row counts, or with column chunks outside the file.
     fn check(&self, file: &PinnedFile) -> Result<(), DataError> {
         let rows = self.row_groups().try_fold(0u64, u64::checked_add);
         if rows.is_none_or(|rows| rows > MOST_ROWS) {
-            return Err(corrupt(file, &format!("it claims more than {MOST_ROWS} rows")));
+            return Err(corrupt(file, &format!("the footer declares more than {MOST_ROWS} rows")));
         }
         for (i, group) in self.footer.metadata().row_groups().iter().enumerate() {
             if group.num_rows() < 0 {
@@ -131,14 +134,14 @@ impl ParquetFile {
                 let end = start.checked_add(column.compressed_size());
                 let fits = start >= 0 && column.compressed_size() >= 0 && end.is_some_and(|end| end as u64 <= file.size);
                 if !fits {
-                    return Err(corrupt(file, &format!("row group {i} lies outside the file")));
+                    return Err(corrupt(file, &format!("the byte range of row group {i} is outside the file")));
                 }
             }
         }
         Ok(())
     }
 
-    /// Bytes of columns of a row group: as they are stored, and decompressed.
+    /// Returns the compressed and the uncompressed size of some columns of a row group.
     pub fn sizes(&self, group: usize, columns: &[usize]) -> (u64, u64) {
         let Some(group) = self.footer.metadata().row_groups().get(group) else { return (0, 0) };
         let (roots, columns): (_, HashSet<&usize>) = (self.footer.parquet_schema(), columns.iter().collect());
@@ -158,7 +161,8 @@ impl ParquetFile {
         whole.min(self.sizes(group, columns).0 + gaps)
     }
 
-    /// All columns of some rows, numbered in the file, in ascending order; the types are those of the file.
+    /// Reads all columns of the given row ranges, with the file's own types. The ranges are positions in the file, in
+    /// ascending order.
     pub fn rows(&self, rows: Vec<Range<u64>>) -> Result<BoxStream<'static, Result<RecordBatch, DataError>>, DataError> {
         let file = self.object.file().clone();
         let total = self.row_groups().sum::<u64>() as usize;
@@ -170,8 +174,8 @@ impl ParquetFile {
         Ok(rows.map_err(move |e| read_error(&file, e)).boxed())
     }
 
-    /// Fetches columns of a row group, rows from `rows.start` (a multiple of the batch size) on, and gives a
-    /// reader that decodes them in batches of [`BATCH_ROWS`]. Column indices are those of the file's schema.
+    /// Fetches some columns of a row group, and returns a reader that decodes them in batches of [`BATCH_ROWS`].
+    /// `rows.start` must be a multiple of the batch size. Column indexes refer to the file's schema.
     pub async fn fetch(&self, group: usize, rows: Range<u64>, columns: &[usize]) -> Result<RowGroup, DataError> {
         let file = self.object.file();
         let mask = ProjectionMask::roots(self.footer.parquet_schema(), columns.iter().copied());
@@ -185,7 +189,7 @@ impl ParquetFile {
         let reader = stream.next_row_group().await.map_err(|e| read_error(file, e))?;
         let mut sorted = columns.to_vec();
         sorted.sort_unstable();
-        let positions = columns.iter().map(|c| sorted.binary_search(c).expect("a wanted column is among the wanted"));
+        let positions = columns.iter().map(|c| sorted.binary_search(c).expect("`sorted` contains every requested column"));
         Ok(RowGroup { reader, file: file.clone(), positions: positions.collect() })
     }
 }
@@ -208,7 +212,7 @@ pub(crate) fn find_leaves(footer: &ParquetMetaData, column: usize) -> Range<usiz
     first_leaf(column)..first_leaf(column + 1)
 }
 
-/// The fetched bytes of a row group; iterating decodes, which is work for a blocking thread.
+/// The fetched bytes of a row group. Iterating decodes them, so it should run on a blocking thread.
 pub struct RowGroup {
     reader: Option<ParquetRecordBatchReader>,
     file: PinnedFile,
@@ -216,7 +220,8 @@ pub struct RowGroup {
 }
 
 impl RowGroup {
-    /// The next batch: number of rows and columns in the wanted order, cast to the table's types.
+    /// Decodes the next batch. Returns its number of rows and its columns, in the requested order and cast to the
+    /// table's types.
     pub fn next(&mut self, types: &[DataType]) -> Result<Option<(usize, Vec<ArrayRef>)>, DataError> {
         let Some(reader) = &mut self.reader else { return Ok(None) };
         let Some(batch) = reader.next() else { return Ok(None) };
@@ -227,13 +232,16 @@ impl RowGroup {
     }
 }
 
-/// Whether it is what pandas calls categories of truth values: the decoder has no dictionaries of them.
+/// Returns whether the type is a dictionary of booleans, which pandas writes for a boolean categorical. The Parquet
+/// decoder does not support it.
 fn has_truth_values(kind: &DataType) -> bool {
     matches!(kind, DataType::Dictionary(_, value) if **value == DataType::Boolean)
 }
 
-/// INT96 times are read as microseconds: as nanoseconds, years outside 1677 to 2262 would wrap silently. The cast
-/// to the table's type then says where a value does not fit.
+/// Overrides the Arrow types that the decoder would choose for INT96 timestamps and for dictionaries of booleans.
+///
+/// INT96 timestamps are read as microseconds, because as nanoseconds, years outside 1677 to 2262 would silently wrap
+/// around. The later cast to the table's type reports values that do not fit.
 fn as_stored(footer: ArrowReaderMetadata) -> Result<ArrowReaderMetadata, ParquetError> {
     let descriptor = footer.parquet_schema();
     let is_int96 = |i: usize| {
@@ -260,7 +268,7 @@ fn corrupt(file: &PinnedFile, message: &str) -> DataError {
     DataError::input(&file.location, format!("not a readable Parquet file: {message}"))
 }
 
-/// Errors of the store come back as they were; the rest says that the file is corrupt.
+/// Returns an object store error unchanged, and reports any other error as a corrupt file.
 fn read_error(file: &PinnedFile, error: ParquetError) -> DataError {
     match error {
         ParquetError::External(inner) => match inner.downcast::<DataError>() {

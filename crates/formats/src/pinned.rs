@@ -1,5 +1,8 @@
-//! Pins that travel in a plan. The path of a scanned file starts with its size, time and tag when it was pinned, and
-//! the store of such paths reads that content or fails: wherever a plan is taken, no other bytes get into it.
+//! Pinned file paths: encodes the version of each file in the path that a DataFusion plan refers to.
+//!
+//! The path starts with the size, modification time and ETag that the file had when it was pinned. A read-only
+//! `ObjectStore` resolves such paths, and either reads that version or fails. A serialized plan therefore reads the
+//! same bytes in every process.
 
 use std::fmt;
 use std::ops::Range;
@@ -26,33 +29,33 @@ use crate::read_transform::{Packing, from_hex};
 use crate::stores::{Stores, locate, root};
 use crate::text;
 
-/// What stands before the scheme of a store whose files are pinned.
+/// The prefix of the URL scheme of a store of pinned files.
 const PINNED: &str = "pinned-";
 
-/// True for the scheme of a store of pinned files.
+/// Returns whether a URL scheme is that of a store of pinned files.
 pub fn is_scheme(scheme: &str) -> bool {
     scheme.starts_with(PINNED)
 }
 
-/// The store of pinned files behind a URL of [`url`]; `None` where the plain store is not there.
+/// Returns the store of pinned files for a URL from [`store_url`], or `None` if the underlying store is not configured.
 pub fn store(stores: &Stores, url: &url::Url) -> Option<Arc<dyn ObjectStore>> {
     let root = format!("{}/", url[..Position::BeforePath].strip_prefix(PINNED)?);
     let inner = stores.by_url(&url::Url::parse(&root).ok()?)?;
     Some(Arc::new(PinnedStore { inner, root, meter: stores.meter() }))
 }
 
-/// URL of the store of a pinned file.
+/// Returns the URL of the store that serves a pinned file.
 pub fn url(file: &PinnedFile) -> std::result::Result<ObjectStoreUrl, DataError> {
     let root = root(&file.location).unwrap_or_else(|| "file://".to_owned());
     ObjectStoreUrl::parse(format!("{PINNED}{root}/")).map_err(|e| DataError::internal(&file.location, e))
 }
 
-/// The location of a file that a query engine knows by a path in a store of pinned ones.
+/// Converts a path in a store of pinned files back to the location of the file.
 pub fn location(store: &ObjectStoreUrl, path: &Path) -> String {
     locate(store.as_str().trim_start_matches(PINNED), &Path::from_iter(path.parts().skip(1)))
 }
 
-/// What a query engine knows a pinned file by: the path holds the pin.
+/// Returns the metadata by which DataFusion refers to a pinned file. Its path starts with the pin.
 pub fn meta(stores: &Stores, file: &PinnedFile) -> std::result::Result<ObjectMeta, DataError> {
     let (_, path) = stores.resolve(&file.location)?;
     let location = Path::parse(format!("{}/{path}", pin(file))).map_err(|e| DataError::internal(&file.location, e))?;
@@ -60,8 +63,8 @@ pub fn meta(stores: &Stores, file: &PinnedFile) -> std::result::Result<ObjectMet
     Ok(ObjectMeta { location, last_modified, size: file.size, e_tag: file.etag.clone(), version: None })
 }
 
-/// `SIZE.TIME.TAG`, the tag in hexadecimal after a `t`; `n` where there is none. How the file is packed stands behind another
-/// point, if it is.
+/// Formats a pin as `SIZE.TIME.TAG`. `TAG` is `t` followed by the ETag in hexadecimal, or `n` if there is no ETag. If
+/// the file must be decoded, its decoding follows after another dot.
 fn pin(file: &PinnedFile) -> String {
     let hex = |tag: &String| tag.bytes().map(|b| format!("{b:02x}")).collect::<String>();
     let tag = file.etag.as_ref().map_or_else(|| "n".to_owned(), |tag| format!("t{}", hex(tag)));
@@ -69,7 +72,7 @@ fn pin(file: &PinnedFile) -> String {
     format!("{}.{}.{tag}{packing}", file.size, file.modified_ns)
 }
 
-/// Text about a plan with a file's pin taken out, for people.
+/// Removes a file's pin from the text of a plan, for display.
 pub fn without_pin(text: &str, file: &PinnedFile) -> String {
     text.replace(&format!("{}/", pin(file)), "/")
 }
@@ -79,7 +82,7 @@ pub(crate) fn is_converted(path: &Path) -> bool {
     path.as_ref().split_once('/').and_then(|(pin, _)| parse_pin(pin)).is_some_and(|file| file.packing.is_some())
 }
 
-/// Reads a pin; the location stays empty.
+/// Parses a pin. The path and the location of the result are empty.
 fn parse_pin(text: &str) -> Option<PinnedFile> {
     let (size, rest) = text.split_once('.')?;
     let (time, rest) = rest.split_once('.')?;
@@ -96,11 +99,11 @@ fn parse_pin(text: &str) -> Option<PinnedFile> {
     Some(PinnedFile { path: String::new(), location: String::new(), size, etag, modified_ns, packing })
 }
 
-/// Reads pinned files by paths that hold the pin; there is nothing else in it.
+/// A read-only object store whose paths start with a pin. It checks the version of a file on every read.
 #[derive(Debug)]
 struct PinnedStore {
     inner: Arc<dyn ObjectStore>,
-    /// `file:///`, or `s3://BUCKET/` and its like.
+    /// The root URL of the underlying store, such as `file:///` or `s3://BUCKET/`.
     root: String,
     meter: Arc<AtomicU64>,
 }
@@ -113,7 +116,7 @@ impl fmt::Display for PinnedStore {
 
 impl PinnedStore {
     fn open(&self, location: &Path) -> Result<PinnedObject> {
-        let unpinned = || Error::NotFound { path: location.to_string(), source: "the path holds no pin".into() };
+        let unpinned = || Error::NotFound { path: location.to_string(), source: "the path does not start with a pinned file version".into() };
         let (pin, path) = location.as_ref().split_once('/').ok_or_else(unpinned)?;
         let file = parse_pin(pin).ok_or_else(unpinned)?;
         let path = Path::parse(path).map_err(|source| Error::InvalidPath { source })?;
@@ -122,7 +125,7 @@ impl PinnedStore {
     }
 }
 
-/// An error of a pinned file as stores have them; the text of a changed input stays as it is.
+/// Converts an error to an object store error. The message of a changed input is preserved.
 fn store_error(error: DataError) -> Error {
     let changed = match &error {
         DataError::InputChanged { file } => Some(file.clone()),
@@ -136,7 +139,7 @@ fn store_error(error: DataError) -> Error {
 }
 
 fn read_only(operation: &str) -> Error {
-    Error::NotSupported { source: format!("pinned files are only read: {operation}").into() }
+    Error::NotSupported { source: format!("unsupported operation on read-only pinned files: {operation}").into() }
 }
 
 fn bounds(range: Option<&GetRange>, size: u64) -> Range<u64> {
@@ -158,8 +161,8 @@ impl ObjectStore for PinnedStore {
         let meta = ObjectMeta { location: location.clone(), last_modified, size, e_tag, version: None };
         let range = if options.head { 0..0 } else { bounds(options.range.as_ref(), size) };
         let bytes = match &file.packing {
-            // Nobody knows where a part of its text stands.
-            Some(_) if options.range.is_some() => return Err(read_only("a range of packed text")),
+            // Offsets in the decoded content cannot be mapped to offsets in the stored file.
+            Some(_) if options.range.is_some() => return Err(read_only("range read of a compressed or transcoded file")),
             Some(Packing { rewritten: Some(how), .. }) if !options.head => delta::rewritten(&object, how),
             Some(packing) if !options.head => text::text(&object, packing),
             _ => object.pieces(range.clone()),

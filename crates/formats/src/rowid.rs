@@ -1,4 +1,4 @@
-//! Row ids and content hashes of Arrow rows: the bridge from arrays to the pinned hashes of typed values.
+//! Row IDs and content hashes of Arrow rows, computed with Sheaf's stable hash of typed values.
 
 use arrow::array::{Array, ArrayRef, AsArray, FixedSizeBinaryArray, RecordBatch};
 use arrow::datatypes::{
@@ -9,7 +9,7 @@ use sheaf_learn::hash::ValueHasher;
 
 use crate::error::DataError;
 
-/// Column of sink files that holds the row id, 16 bytes, little end first.
+/// Name of the row ID column in materialized files. Each value is 16 bytes, little-endian.
 pub const ROW_ID: &str = "__row_id";
 
 /// Appends the values of some columns of a row to a hasher.
@@ -20,7 +20,7 @@ pub struct RowValues<'a> {
 type Append<'a> = Box<dyn Fn(&mut ValueHasher, usize) + Send + 'a>;
 
 impl<'a> RowValues<'a> {
-    /// The columns in this order; they have types of prepared columns.
+    /// Creates a hasher input over `columns`, in order. They must have prepared column types.
     pub fn new(columns: impl IntoIterator<Item = &'a ArrayRef>) -> Result<Self, DataError> {
         Ok(Self { columns: columns.into_iter().map(append).collect::<Result<_, _>>()? })
     }
@@ -32,7 +32,7 @@ impl<'a> RowValues<'a> {
         }
     }
 
-    /// Hash of row `row`.
+    /// Returns the hash of row `row`.
     pub fn hash(&self, hasher: &mut ValueHasher, row: usize) -> u128 {
         hasher.clear();
         self.append(hasher, row);
@@ -71,7 +71,7 @@ fn append(array: &ArrayRef) -> Result<Append<'_>, DataError> {
             let array = array.as_primitive::<TimestampMicrosecondType>();
             Box::new(move |hasher, row| match array.is_null(row) {
                 true => hasher.null(),
-                // The hash of the same time in nanoseconds; beyond their years it is one of its own.
+                // Hash as the same instant in nanoseconds. Outside the nanosecond range the value wraps.
                 false => hasher.timestamp_ns(array.value(row).wrapping_mul(1000)),
             })
         }
@@ -112,22 +112,22 @@ fn append(array: &ArrayRef) -> Result<Append<'_>, DataError> {
     })
 }
 
-/// Row ids from the declared key columns.
+/// Computes row IDs by hashing the key columns.
 pub fn keyed(batch: &RecordBatch, key: &[usize]) -> Result<Vec<u128>, DataError> {
     let values = RowValues::new(key.iter().map(|i| batch.column(*i)))?;
     let mut hasher = ValueHasher::new();
     Ok((0..batch.num_rows()).map(|row| values.hash(&mut hasher, row)).collect())
 }
 
-/// Row ids that the sink stored.
+/// Decodes the row ID column of a materialized file.
 pub fn stored(array: &ArrayRef) -> Result<Vec<u128>, DataError> {
-    let wrong = || DataError::internal("materialised file", format!("`{ROW_ID}` does not hold 16 bytes a row"));
+    let wrong = || DataError::internal("materialized file", format!("`{ROW_ID}` does not have 16 bytes per row"));
     let array = array.as_any().downcast_ref::<FixedSizeBinaryArray>().ok_or_else(wrong)?;
     let read = |bytes: Option<&[u8]>| bytes.and_then(|b| b.try_into().ok()).map(u128::from_le_bytes).ok_or_else(wrong);
     array.iter().map(read).collect()
 }
 
-/// Row ids as the sink stores them.
+/// Encodes row IDs as the column stored in materialized files.
 pub fn store(ids: &[u128]) -> Result<ArrayRef, arrow::error::ArrowError> {
     let bytes = ids.iter().map(|id| id.to_le_bytes()).collect::<Vec<_>>().into_flattened();
     Ok(std::sync::Arc::new(FixedSizeBinaryArray::try_new(16, bytes.into(), None)?))

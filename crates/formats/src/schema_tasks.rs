@@ -29,7 +29,7 @@ pub const TASK_PROTOCOL: &str = concat!(env!("CARGO_PKG_VERSION"), "/1");
 
 /// Tables up to this size are read by the planning process, which is faster than a round trip to a worker.
 const MAX_LOCAL_BYTES: u64 = 2 << 20;
-/// The most files that the planning process opens itself.
+/// The maximum number of files that the planning process opens itself.
 const MAX_LOCAL_FILES: usize = 64;
 /// The tasks in flight for each task slot of the workers. Results are consumed in order, so a slow task must not idle the rest.
 const TASKS_PER_SLOT: usize = 4;
@@ -130,7 +130,8 @@ impl TaskRunner {
                 postcard::from_bytes(&reply).map_err(|error| DataError::internal(task.location(), error))?;
             result.map_err(DataError::from)
         };
-        // Spawned, so that retries go on and fallback slots are released while the consumer waits for another task.
+        // Spawn the task, so that retries continue and fallback slots are released while the consumer waits for another
+        // task.
         let spawned = async move {
             let joined = AbortOnDropHandle::new(tokio::spawn(delegated)).await;
             joined.map_err(|error| DataError::internal("schema inference", error))?

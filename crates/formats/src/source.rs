@@ -6,24 +6,24 @@ use sheaf_job::{CsvOptions, Format};
 use crate::pin::PinnedFile;
 use crate::types::ColumnSpec;
 
-/// How the files of a dataset are read.
+/// The kind of files that back a dataset.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Source {
     /// The user's Parquet files; shards point into them.
     Parquet,
-    /// The user's delimited text; it is materialised before shards are read.
+    /// The user's delimited text files, which are materialized before shards are read.
     Csv(CsvOptions),
-    /// The user's files of a format that is read row by row; the query engine does it.
+    /// The user's files in a row-oriented format, which the distributed query engine reads.
     Rows(Format),
-    /// Parquet files that the sink wrote: prepared columns and row ids.
+    /// Parquet files from the shard writer, containing the prepared columns and row IDs.
     Sink,
-    /// Pinned tables over which the query engine computes the rows; they are written before shards are read.
+    /// Pinned input tables of a distributed query. Its result is materialized before shards are read.
     Query(Vec<QueryTable>),
 }
 
 impl Source {
-    /// Format that the user's files are read as; none for rows of our own.
+    /// Returns the format of the user's files, or `None` for rows that Sheaf computes or writes itself.
     pub fn format(&self) -> Option<Format> {
         match self {
             Self::Parquet => Some(Format::Parquet),
@@ -33,27 +33,27 @@ impl Source {
         }
     }
 
-    /// How fields are written, where they are text.
+    /// Returns the CSV options if the files are delimited text.
     pub fn text(&self) -> Option<&CsvOptions> {
         if let Self::Csv(options) = self { Some(options) } else { None }
     }
 }
 
-/// A table of a query, pinned.
+/// An input table of a query, with its pinned files.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct QueryTable {
     /// Name in SQL.
     pub name: String,
-    /// Options of delimited text; absent: another format.
+    /// CSV options, or `None` if the files are not delimited text.
     pub csv: Option<CsvOptions>,
     /// Format, where it is neither Parquet nor delimited text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<Format>,
-    /// What a pass over all files found, where one was needed.
+    /// Results of the schema inference pass over all files, if one was needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub surveyed: Option<Surveyed>,
-    /// Columns that neither files nor paths hold.
+    /// Columns whose values come from table metadata instead of the files or their paths.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stated: Option<Stated>,
     /// Files in order.
@@ -63,41 +63,41 @@ pub struct QueryTable {
 }
 
 impl QueryTable {
-    /// Format of its files as they lie there.
+    /// Returns the format of the stored files, which is Parquet if they were rewritten.
     pub fn format_of_files(&self) -> Format {
         let packing = self.files.first().and_then(|file| file.packing.as_ref());
         if packing.is_some_and(|packing| packing.rewritten.is_some()) { Format::Parquet } else { self.format() }
     }
 
-    /// Format that they are read as.
+    /// Returns the table's logical file format.
     pub fn format(&self) -> Format {
         self.format.unwrap_or(if self.csv.is_some() { Format::Csv } else { Format::Parquet })
     }
 }
 
-/// What a pass over all files of a table found, but for its columns.
+/// Results of a pass over all files of a table, other than the inferred schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Surveyed {
-    /// Rows of all files.
+    /// Total number of rows in all files.
     pub rows: u64,
-    /// How many of the columns, the last ones, stand in paths.
+    /// Number of trailing columns that are partition columns taken from file paths.
     pub in_paths: u32,
-    /// Whether files may be read from any line on.
+    /// Whether a file can be split at any line boundary.
     pub splittable: bool,
 }
 
-/// Columns of a table that are said beside its files.
+/// Columns whose per-file values are stored in table metadata, such as Delta partition values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Stated {
-    /// The columns, which are the table's last ones.
+    /// The columns, which come last in the table's schema.
     pub columns: Vec<ColumnSpec>,
-    /// Their values as text, by file; null is absent.
+    /// The values as strings, one list per file. `None` is null.
     pub values: Vec<Vec<Option<String>>>,
 }
 
-/// A table that is SQL.
+/// A named SQL view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct View {
@@ -105,12 +105,12 @@ pub struct View {
     pub name: String,
     /// The query.
     pub sql: String,
-    /// It takes the place of the table or view of its name for what stands behind it.
+    /// Whether this view shadows an earlier table or view of the same name for all later SQL.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub again: bool,
 }
 
-/// What is read and decoded as one: a row group.
+/// A load unit: one Parquet row group, which is read and decoded as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Unit {
@@ -118,10 +118,10 @@ pub struct Unit {
     pub file: u32,
     /// Row group of the file.
     pub group: u32,
-    /// Number in its file of the first row.
+    /// Index of the unit's first row within its file.
     pub first_row: u64,
     /// Rows before the filter.
     pub source_rows: u64,
-    /// Rows after the filter; before the count the same as `source_rows`.
+    /// Rows after the filter. Equal to `source_rows` until they have been counted.
     pub rows: u64,
 }

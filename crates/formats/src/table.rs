@@ -1,5 +1,6 @@
-//! Tables of a job: which files a path means, in which order, and what columns they have. Every file that a query may need
-//! is pinned, and opened by its format.
+//! Table discovery: resolves the path of a job's table to an ordered list of files and a schema.
+//!
+//! Every file that a query may need is pinned, which records its version, and is then opened by its file format.
 
 mod columns;
 mod files;
@@ -23,9 +24,9 @@ pub use statistics::Facts;
 /// A table with all its files pinned.
 #[derive(Debug, Clone)]
 pub struct OpenTable {
-    /// What the files are to their owner.
+    /// The table's format as the user knows it, such as Delta.
     pub format: Format,
-    /// How they are read.
+    /// The way in which the files are read, which may differ from `format`.
     pub source: Source,
     /// The pinned files, in table order.
     pub files: Vec<PinnedFile>,
@@ -33,20 +34,20 @@ pub struct OpenTable {
     pub columns: Vec<ColumnSpec>,
     /// The load units: row groups of Parquet files, or whole files of other formats.
     pub units: Vec<Unit>,
-    /// The last columns, where they stand in paths and not in files.
+    /// The partition columns, which are last in `columns` and are not read from the files.
     pub partitions: Partitions,
-    /// Whether these are said elsewhere.
+    /// Whether the schema and the partition values come from a Delta log and not from the files and their paths.
     pub is_stated: bool,
-    /// Whether files differ in their other columns.
+    /// Whether the files have different schemas.
     pub is_uneven: bool,
-    /// What a query engine may know of the files before it reads them.
+    /// The statistics that are available for query planning.
     pub facts: Facts,
-    /// What deserves attention.
+    /// Warnings for the user.
     pub warnings: Vec<String>,
 }
 
 impl OpenTable {
-    /// With those of some columns that stand in paths alone: what files hold themselves is theirs.
+    /// Adds the given columns as partition columns, except those that the files contain themselves.
     pub fn with_partitions(mut self, columns: &[ColumnSpec]) -> Self {
         let columns = columns.iter().filter(|column| self.column(&column.name).is_none()).cloned().collect();
         self.partitions = Partitions::of(self.files.iter().map(|file| file.path.as_str()), columns);
@@ -59,12 +60,13 @@ impl OpenTable {
         self.columns.iter().find(|column| column.name == name)
     }
 
-    /// Whether only the query engine can give its rows: our readers take files with the columns of the table.
+    /// Returns whether the table must be read through DataFusion. The shard reader only handles Parquet files that have
+    /// exactly the table's columns.
     pub fn needs_engine(&self) -> bool {
         self.is_uneven || !self.partitions.is_empty() || self.source != Source::Parquet
     }
 
-    /// Rows of all files.
+    /// Returns the total number of rows.
     pub fn rows(&self) -> u64 {
         match self.facts {
             Facts::Rows { rows } | Facts::Text { rows, .. } => rows,
@@ -72,7 +74,8 @@ impl OpenTable {
         }
     }
 
-    /// What a pass over all files found, if there was one.
+    /// Returns the results of the pass over all files, if there was one. They are stored so that the pass need not be
+    /// repeated.
     pub fn surveyed(&self) -> Option<Surveyed> {
         let (rows, splittable) = match (&self.source, &self.facts) {
             (Source::Rows(_), Facts::Rows { rows }) => (*rows, false),
@@ -83,23 +86,23 @@ impl OpenTable {
         Some(Surveyed { rows, in_paths: self.partitions.columns.len() as u32, splittable })
     }
 
-    /// The columns that neither files nor paths hold, if there are such.
+    /// Returns the partition columns and values from the Delta log, if the table is read by that metadata.
     pub fn stated(&self) -> Option<Stated> {
         self.is_stated.then(|| Stated { columns: self.partitions.columns.clone(), values: self.partitions.texts() })
     }
 }
 
-/// Schema for planning; the names of opaque columns and their types beside it.
+/// Returns the Arrow schema for planning queries over these columns.
 pub fn planning_schema(columns: &[ColumnSpec]) -> SchemaRef {
     types::schema(columns)
 }
 
-/// An error if a query reads a column whose type is not supported.
+/// Returns an error if a query reads a column whose type is not supported.
 pub fn check_readable(columns: &[ColumnSpec], read: &[usize], path: &str) -> Result<(), JobError> {
     for column in read.iter().filter_map(|i| columns.get(*i)) {
         if types::parse(&column.kind).is_none_or(|t| t == DataType::Null) {
             let message = format!("column `{}` has the type {}, which is not supported", column.name, column.kind);
-            return Err(JobError::at(path, message).hint(format!("leave it out: SELECT * EXCLUDE ({}) FROM …", column.name)));
+            return Err(JobError::at(path, message).hint(format!("exclude the column: SELECT * EXCLUDE ({}) FROM …", column.name)));
         }
     }
     Ok(())

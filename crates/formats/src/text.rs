@@ -1,6 +1,9 @@
-//! Delimited text: how it is written, as far as the job does not say it ([`layout`], [`packing`]), types from all rows of all
-//! files, so that they depend neither on file order nor on chunks ([`guess`]), and typed batches whose errors name file, record and
-//! column ([`value`]). An empty field is null, quoted or not.
+//! CSV reader: dialect detection, type inference and parsing for delimited text.
+//!
+//! Options that the job does not set are detected from the start of each file ([`dialect`], [`decode`]). Column types
+//! are inferred from all rows of all files, so they depend neither on file order nor on chunk boundaries
+//! ([`type_inference`]). Parse errors name the file, the record and the column ([`value`]). An empty field is null,
+//! whether quoted or not.
 
 mod blocks;
 mod decoder;
@@ -41,43 +44,43 @@ use pass::CsvSummary;
 pub(crate) use pass::{CsvPass, TypeCheckTask, WidthTask};
 pub(crate) use sniff::{DetectedPacking, SniffTask, found_out};
 
-/// The most columns of a table of text. No query may be wider.
+/// The maximum number of columns of a table in a text format. No query may be wider.
 pub(crate) const MAX_COLUMNS: usize = 20_000;
 
-/// What helps where files cannot be one table.
-const APART: &str = "name each kind of file as a table of its own by a glob, and unite them in SQL";
+/// The hint for files that cannot be read as one table.
+const APART: &str = "use globs to define one table for each kind of file, and combine them with UNION ALL in SQL";
 
-/// What a pass over all files found.
+/// The inferred schema and the statistics of a CSV table.
 #[derive(Debug)]
 pub(crate) struct Scan {
-    /// The files, each with how it is packed.
+    /// The files, with their detected compression and encoding.
     pub(crate) files: Vec<PinnedFile>,
-    /// How their fields are written.
+    /// The CSV options, including the detected ones.
     pub(crate) options: CsvOptions,
     pub(crate) columns: Vec<ColumnSpec>,
-    /// Rows of each file.
+    /// The number of rows in each file.
     pub(crate) rows: Vec<u64>,
-    /// Nulls of each column.
+    /// The number of nulls in each column.
     pub(crate) nulls: Vec<u64>,
-    /// True where some name or value holds a line break: then lines are not records.
+    /// Whether any name or value contains a line break, so that files cannot be split at line boundaries.
     pub(crate) multiline: bool,
-    /// What deserves attention.
+    /// Warnings for the user.
     pub(crate) warnings: Vec<String>,
 }
 
-/// What is known of a table's columns before they are read.
+/// Information about a table's columns that is available before its files are read.
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
-    /// Types that must hold.
+    /// The types that the job declares. All values must parse as these.
     pub(crate) declared: BTreeMap<String, DataType>,
-    /// Types that a model's training found: they hold where all values can be read so.
+    /// The types from a model's training. Each is used if all values can be parsed as that type.
     pub(crate) known: BTreeMap<String, DataType>,
     /// The column names that the job ignores, drops or excludes.
     pub(crate) removed: Vec<String>,
 }
 
 impl Wanted {
-    /// Whether the job says the type of a column.
+    /// Returns whether the job declares the type of a column.
     pub(crate) fn declared(&self, name: &str) -> bool {
         self.declared.contains_key(name)
     }
@@ -87,7 +90,8 @@ impl Wanted {
         self.declared(name) || self.known.contains_key(name) || self.removed.iter().any(|removed| removed == name)
     }
 
-    /// The type of a column whose values were seen.
+    /// Returns the type of a column: the declared type, else the training type if all values fit it, else the inferred
+    /// type.
     pub(crate) fn data_type(&self, name: &str, guess: &Guess, options: &CsvOptions) -> DataType {
         let options = &*options.of_column(name);
         let of = |types: &BTreeMap<String, DataType>| types.get(name).cloned();
@@ -95,7 +99,7 @@ impl Wanted {
     }
 }
 
-/// Reads all files once: names, types of undeclared columns, number of rows.
+/// Infers the column names and types of a CSV table and counts its rows, in one pass over all files.
 pub(crate) async fn scan(
     stores: &Stores,
     files: Vec<PinnedFile>,
@@ -104,6 +108,7 @@ pub(crate) async fn scan(
     at: &str,
 ) -> Result<Scan, DataError> {
     let seen = Seen::of(stores, &files, options).await?;
+    // The pass found quotes that are escaped with backslashes, so start again with that option.
     if seen.needs_escape {
         let options = CsvOptions { escape: Some('\\'), ..options.clone() };
         return Box::pin(scan(stores, files, &options, wanted, at)).await;
@@ -111,7 +116,7 @@ pub(crate) async fn scan(
     let present: HashSet<&String> = seen.names.iter().collect();
     for name in wanted.declared.keys() {
         if !present.contains(name) {
-            let error = JobError::at(format!("{at}.schema.{name}"), format!("column `{name}` is not in the files"));
+            let error = JobError::at(format!("{at}.schema.{name}"), format!("column `{name}` not found in the files"));
             return Err(error.hint(format!("columns: {}", seen.names.join(", "))).into());
         }
     }
@@ -125,6 +130,7 @@ pub(crate) async fn scan(
     let taken = if is_said { Vec::new() } else { guess::taken_for_thousands(&options, &seen.names, &seen.guesses) };
     let warnings = seen.warnings.iter().cloned().chain(columns.clone().zip(&typed).filter_map(odd)).chain(taken);
     let warnings = warnings.chain(order::lacking(&files)).collect();
+    // Markers such as `NA` are null only in columns that are not strings.
     let missing =
         |((nulls, guess), to): ((&u64, &Guess), &DataType)| nulls + if *to == DataType::Utf8 { 0 } else { guess.missing };
     let nulls = seen.nulls.iter().zip(&seen.guesses).zip(&typed).map(missing).collect();
@@ -139,7 +145,7 @@ pub(crate) async fn scan(
     Ok(Scan { files, options, columns, rows: seen.rows.clone(), nulls, multiline: seen.multiline, warnings })
 }
 
-/// The first value that is none of its column's type, as an error with its place.
+/// Parses all files with the given types, and fails with the position of the first value that cannot be parsed.
 async fn find_misfit(
     stores: &Stores,
     files: &[PinnedFile],
@@ -161,7 +167,7 @@ async fn find_misfit(
     Ok(())
 }
 
-/// What the values of all files are like.
+/// The merged summary of the values in all files.
 #[derive(Default)]
 struct Seen {
     names: Vec<String>,
@@ -169,22 +175,23 @@ struct Seen {
     rows: Vec<u64>,
     nulls: Vec<u64>,
     multiline: bool,
-    /// Rows without a value.
+    /// The number of rows in which every field is empty.
     empty: u64,
-    /// What is said of a column whose values are others than its folder's.
+    /// The first warning about a column whose value differs from that of its partition directory.
     beside: Option<String>,
     warnings: Vec<String>,
     /// Whether the pass stopped at a quote that is escaped with a backslash, which the options do not provide for.
     needs_escape: bool,
 }
 
-/// Passes of this process.
+/// A cache of the summaries of the tables that this process opened most recently.
 static SEEN: Kept<Seen> = Kept::new();
 
-/// The tables whose values were found to fit their declared types.
+/// A cache of the tables whose values are known to match their declared types.
 static CHECKED: Kept<()> = Kept::new();
 
 impl Seen {
+    /// Returns the cached summary, or reads all files.
     async fn of(stores: &Stores, files: &[PinnedFile], options: &CsvOptions) -> Result<Arc<Self>, DataError> {
         let key = kept::key(files, options);
         if let Some(seen) = SEEN.get(key.as_deref()) {
@@ -199,7 +206,7 @@ impl Seen {
                 seen.nulls = vec![0; header.names.len()];
                 (seen.names, seen.warnings) = (header.names, header.warnings);
             } else if seen.names != header.names {
-                let message = format!("the columns {} are not those of {}", header.names.join(", "), files[0].location);
+                let message = format!("the columns {} differ from those of {}", header.names.join(", "), files[0].location);
                 return Err(DataError::input(&files[seen.rows.len()].location, format!("{message}; {APART}")));
             }
             seen.multiline |= header.multiline;
@@ -214,14 +221,14 @@ impl Seen {
         }
         if options.lenient && seen.empty > 0 {
             let first = seen.names.first().map_or("", String::as_str);
-            let rows = if seen.empty == 1 { "a row holds".to_owned() } else { format!("{} rows hold", seen.empty) };
-            let remedy = format!("leave out what has no value there with `WHERE \"{first}\" IS NOT NULL`");
-            seen.warnings.push(format!("{rows} nothing but separators, and no value in any column; {remedy}"));
+            let rows = if seen.empty == 1 { "1 row has".to_owned() } else { format!("{} rows have", seen.empty) };
+            let remedy = format!("filter such rows with `WHERE \"{first}\" IS NOT NULL`");
+            seen.warnings.push(format!("{rows} only delimiters and no value in any column; {remedy}"));
         }
         Ok(SEEN.put(key, seen))
     }
 
-    /// Takes in a file that was seen.
+    /// Adds the summary of the next file.
     fn take(&mut self, file: Common) {
         self.rows.push(file.rows);
         self.multiline |= file.multiline;
@@ -231,10 +238,10 @@ impl Seen {
     }
 }
 
-/// What Windows programs put before text.
+/// The UTF-8 byte order mark, which Windows programs write at the start of a file.
 const BOM: &[u8] = b"\xef\xbb\xbf";
 
-/// Fields of a batch at most: the decoder clears 16 bytes for each before it has read any.
+/// The maximum number of fields in a batch. The decoder zeroes 16 bytes for each one before it reads any input.
 const BATCH_FIELDS: usize = 1 << 20;
 
 /// Returns how many records of a file with this many columns are decoded at once.
@@ -242,7 +249,7 @@ pub fn batch_rows(columns: usize) -> usize {
     (BATCH_FIELDS / columns.max(1)).clamp(1, BATCH_ROWS)
 }
 
-/// One file as batches of text columns.
+/// Reads one CSV file as batches of string columns.
 pub(crate) struct Text {
     file: PinnedFile,
     names: Vec<String>,
@@ -253,9 +260,10 @@ pub(crate) struct Text {
     pending: Bytes,
     record: u64,
     ended: bool,
-    /// True once a name or value held a line break.
+    /// Whether a name or value with a line break has been read.
     multiline: bool,
-    /// True once a quote stood behind a backslash within a quoted field, which the options do not say.
+    /// Whether a quoted field with a backslash-escaped quote has been seen, although the options have no escape
+    /// character.
     escapes: bool,
 }
 
@@ -264,7 +272,7 @@ impl Text {
     pub(crate) async fn open(stores: &Stores, file: &PinnedFile, options: &CsvOptions) -> Result<Self, DataError> {
         let object = file.open(stores)?;
         let mut bytes = text(&object, &file.packing.clone().unwrap_or_default());
-        // The first piece has a header of any reasonable length.
+        // The first chunk contains a header of any reasonable length.
         let first = bytes.next().await.transpose()?.unwrap_or_default();
         let start = if first.starts_with(BOM) { BOM.len() } else { 0 };
         let pending = first.slice(start..);
@@ -277,7 +285,7 @@ impl Text {
         Ok(text)
     }
 
-    /// The next rows; none at the end of the file.
+    /// Returns the next batch, or `None` at the end of the file.
     pub(crate) async fn next(&mut self) -> Result<Option<RecordBatch>, DataError> {
         loop {
             if self.pending.is_empty()
@@ -286,7 +294,7 @@ impl Text {
                 self.pending = piece;
                 self.look_for_escapes();
             }
-            // At the end of the file the decoder is told so by an empty buffer.
+            // An empty buffer signals the end of the file to the decoder.
             self.ended = self.pending.is_empty();
             let used = self.decoder.decode(&self.pending).map_err(|e| self.error(&e))?;
             self.pending = self.pending.slice(used..);
@@ -305,7 +313,10 @@ impl Text {
         }
     }
 
-    /// `"He said \"hi\""`, as Spark writes it: a quote behind a backslash neither ends its field nor stands before another one.
+    /// Detects quotes that are escaped as Spark writes them: `"He said \"hi\""`.
+    ///
+    /// The sign is a `\"` inside a quoted field that is followed by neither a delimiter, a line break nor another
+    /// quote, which is invalid in RFC 4180.
     fn look_for_escapes(&mut self) {
         if !self.options.lenient || self.options.escape.is_some() || self.escapes {
             return;
@@ -325,19 +336,19 @@ impl Text {
     }
 }
 
-/// What is said of text that cannot be cut into fields.
+/// Returns the message for text that cannot be split into fields.
 fn unreadable(error: &ArrowError) -> String {
     let message = error.to_string();
     let plain = message.strip_prefix("Csv error: ").or_else(|| message.strip_prefix("Parser error: ")).unwrap_or(&message);
     let remedy = if plain.contains("UTF-8") {
-        "; the letters have another encoding: name it, such as `encoding: windows-1252` in `csv` of the job file, or --encoding windows-1252"
+        "; the file is not UTF-8: set its encoding, for example `encoding: windows-1252` under `csv` in the job file, or --encoding windows-1252"
     } else {
         ""
     };
     format!("not readable as delimited text: {plain}{remedy}")
 }
 
-/// What an error may come of, in a file whose records differ in their numbers of fields.
+/// Adds a hint to an input error if the records at the start of the file have different numbers of fields.
 pub(crate) async fn advised(stores: &Stores, files: &[PinnedFile], options: &CsvOptions, error: DataError) -> DataError {
     let DataError::Input { what, message } = error else { return error };
     let of = |file: &&PinnedFile| file.location == what;
@@ -347,7 +358,7 @@ pub(crate) async fn advised(stores: &Stores, files: &[PinnedFile], options: &Csv
         let skip = file.packing.as_ref().map_or(0, |packing| packing.skip);
         let (line, is_blank) = layout::first_uneven(&head.text, skip, options)?;
         if is_blank {
-            return Some(format!("line {line} holds nothing but blanks: remove it"));
+            return Some(format!("line {line} contains only whitespace; remove it"));
         }
         layout::advice(&head, options, options.delimiter.map_or(b',', |delimiter| delimiter as u8))
     };
@@ -357,22 +368,22 @@ pub(crate) async fn advised(stores: &Stores, files: &[PinnedFile], options: &Csv
     }
 }
 
-/// Texts as values of a column.
+/// Parses strings as the values of a column of type `to`.
 ///
 /// # Errors
-/// A value that is none of the column's type, with its place among the texts.
+/// A value cannot be parsed. The error has its row index, if that is known, and a message.
 pub fn values(texts: &ArrayRef, column: &str, to: &DataType, options: &CsvOptions) -> Result<ArrayRef, (Option<usize>, String)> {
     match value::read(texts, to, &options.of_column(column)) {
         Ok(Ok(typed)) => Ok(typed),
         Ok(Err(misfit)) => {
-            let message = format!("column `{column}`: `{}` is not of the type {}", misfit.value, types::name(to));
+            let message = format!("column `{column}`: cannot parse `{}` as {}", misfit.value, types::name(to));
             Err((Some(misfit.row), message))
         }
         Err(error) => Err((None, format!("column `{column}`: {error}"))),
     }
 }
 
-/// One file as batches of typed columns.
+/// Reads one CSV file as batches of typed columns.
 pub struct Typed {
     text: Text,
     schema: SchemaRef,
@@ -384,7 +395,7 @@ impl Typed {
         Ok(Self { text: Text::open(stores, file, options).await?, schema })
     }
 
-    /// The next rows as columns of the table.
+    /// Returns the columns of the next batch, or `None` at the end of the file.
     pub async fn next(&mut self) -> Result<Option<Vec<ArrayRef>>, DataError> {
         let first = self.text.record;
         let Some(batch) = self.text.next().await? else { return Ok(None) };
@@ -398,7 +409,7 @@ impl Typed {
     }
 }
 
-/// What the job and a model's record say of a table's columns.
+/// Returns the column types that the job declares and those that a model's record stores for the table.
 pub(crate) fn wanted(table: &Table, at: &str) -> Result<Wanted, JobError> {
     let mut declared = BTreeMap::new();
     for (name, kind) in &table.schema {

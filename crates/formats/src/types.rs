@@ -1,5 +1,6 @@
-//! Column types: which ones a table may have, which ones prepared rows have, and their names in documents.
-//! A source type that nothing here can read is *opaque*: it may stand in a file as long as no query touches it.
+//! Column types: the Arrow types supported in tables and in prepared rows, and their serialized names.
+//!
+//! An unsupported source type is *opaque*: a file may contain such a column as long as no query reads it.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -7,25 +8,26 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use serde::{Deserialize, Serialize};
 
-/// Zone name of every timestamp.
+/// The time zone of all zoned timestamps.
 pub const UTC: &str = "UTC";
 
-/// Key in the metadata of a field that nothing here can read, with the name of its type.
+/// Field metadata key that marks an opaque column. Its value is the name of the original type.
 pub const OPAQUE: &str = "opaque";
 
-/// Name of the type of text in Parquet files that do not mark it as such, as those of Impala and Hive: it has to be read as bytes.
+/// Type name for strings in Parquet files that lack the UTF8 annotation, as written by Impala and Hive. They must be
+/// read as binary.
 pub const UNMARKED: &str = "unmarked_utf8";
 
-/// Name of the type of keys of 16 bytes that are written `8-4-4-4-12`, and are text here.
+/// Type name for 16-byte UUIDs, which are read as strings in `8-4-4-4-12` form.
 pub const UUID: &str = "uuid";
 
-/// Name of the type of times of day, which are text here.
+/// Type name for times of day, which are read as strings.
 pub(crate) const CLOCK: &str = "time";
 
-/// Name of the type of vectors as Spark's ML saves them, which are lists of numbers here.
+/// Type name for Spark ML vectors, which are read as lists of floats.
 pub const VECTOR: &str = "vector";
 
-/// Numbers that a vector is taken to have where nothing is known but its type.
+/// Assumed length of a vector when only its type is known.
 const VECTOR_NUMBERS: u64 = 512;
 
 /// A named column and the name of its type.
@@ -38,16 +40,16 @@ pub struct ColumnSpec {
     pub kind: String,
 }
 
-/// Timestamps as features have them: nanoseconds since 1970 in UTC.
+/// Returns the timestamp type of features: nanoseconds in UTC.
 pub fn timestamp_utc() -> DataType {
     DataType::Timestamp(TimeUnit::Nanosecond, Some(UTC.into()))
 }
 
-/// Type under which SQL sees a column of a file; `None` for types that are not supported.
+/// Returns the type that SQL sees for a file column, or `None` if the type is not supported.
 pub(crate) fn source_type(data_type: &DataType) -> Option<DataType> {
     use DataType as T;
     Some(match data_type {
-        // The decoder has no dictionaries of these.
+        // The decoder does not support dictionaries of decimals.
         T::Dictionary(_, value) if matches!(**value, T::Decimal128(_, _)) => return None,
         T::Dictionary(_, value) => return source_type(value),
         T::Float16 => T::Float32,
@@ -65,12 +67,12 @@ pub(crate) fn source_type(data_type: &DataType) -> Option<DataType> {
     })
 }
 
-/// The type of lists of numbers.
+/// Returns the type of a list of `item`.
 fn list(item: DataType) -> DataType {
     DataType::List(Arc::new(Field::new_list_field(item, true)))
 }
 
-/// How Spark's ML saves vectors: those of type 0 have the places of their numbers in `indices`, the others all numbers.
+/// Returns the storage type of Spark ML vectors. Type 0 is sparse, with positions in `indices`. Other types are dense.
 pub fn spark_vector() -> DataType {
     let field = |name: &str, kind: DataType| Field::new(name, kind, true);
     let (indices, values) = (list(DataType::Int32), list(DataType::Float64));
@@ -87,7 +89,7 @@ fn is_spark_vector(kind: &DataType) -> bool {
     found.len() == known.len() && found.iter().zip(&known).all(|(a, b)| a.name() == b.name() && same((a, b)))
 }
 
-/// Name of the type under which SQL sees a field of a file.
+/// Returns the name of the type that SQL sees for a field of a file.
 pub fn name_of(field: &Field) -> String {
     let says = |key: &str, what: &str| field.metadata().get(key).is_some_and(|said| said == what);
     match field.data_type() {
@@ -100,7 +102,7 @@ pub fn name_of(field: &Field) -> String {
     }
 }
 
-/// Names that stand twice get the next free number: `a`, `a_2`.
+/// Makes names unique by appending the next free number to duplicates: `a`, `a_2`.
 pub(crate) fn numbered(given: &[String]) -> Vec<String> {
     let mut taken: HashSet<String> = given.iter().cloned().collect();
     // The last number that was tried for each name. No number is tried twice, which keeps the time linear.
@@ -132,12 +134,12 @@ pub fn index_by_name(schema: &Schema) -> HashMap<&str, usize> {
     schema.fields().iter().enumerate().rev().map(|(at, field)| (field.name().as_str(), at)).collect()
 }
 
-/// Type of a prepared column for the type that an expression gave; `None` where it is not supported.
+/// Returns the prepared column type for an expression's type, or `None` if it is not supported.
 pub fn prepared_type(data_type: &DataType) -> Option<DataType> {
     use DataType as T;
     match source_type(data_type)? {
         T::Timestamp(TimeUnit::Nanosecond, _) => Some(timestamp_utc()),
-        // Every year from 1 to 9999, and what other programs read.
+        // Microseconds cover the years 1 to 9999, and other tools can read them.
         T::Timestamp(_, _) => Some(T::Timestamp(TimeUnit::Microsecond, Some(UTC.into()))),
         other => Some(other),
     }
@@ -149,7 +151,7 @@ fn simple(data_type: &DataType) -> bool {
         || matches!(data_type, T::Boolean | T::Float32 | T::Float64 | T::Date32 | T::Timestamp(_, _) | T::Decimal128(_, _))
 }
 
-/// Numbers that a column holds in each row, which count in the size of a shard.
+/// Returns the number of numeric values per row of this type, for choosing the shard size.
 pub fn numbers(data_type: &DataType) -> u64 {
     match data_type {
         DataType::Utf8 => 0,
@@ -158,7 +160,7 @@ pub fn numbers(data_type: &DataType) -> u64 {
     }
 }
 
-/// Name of a type in documents and messages. Opaque types have names that [`parse`] does not know.
+/// Returns the name of a type for descriptors and messages. [`parse`] does not accept the names of opaque types.
 pub fn name(data_type: &DataType) -> String {
     use DataType as T;
     match data_type {
@@ -174,7 +176,7 @@ pub fn name(data_type: &DataType) -> String {
     }
 }
 
-/// Type of a name that [`name`] wrote, and the usual spellings of job files.
+/// Parses a type name from [`name`], or one of the aliases accepted in job files.
 pub fn parse(name: &str) -> Option<DataType> {
     use DataType as T;
     Some(match name.trim().to_ascii_lowercase().as_str() {
@@ -199,7 +201,7 @@ pub fn parse(name: &str) -> Option<DataType> {
     })
 }
 
-/// Names that a job file may use for a declared column, for messages.
+/// The type names that a job file may declare, for error messages.
 pub const DECLARABLE: &str =
     "bool, int8 … int64, uint8 … uint64, float32, float64, utf8, date, timestamp, decimal(precision,scale), vector";
 
@@ -231,7 +233,7 @@ fn unit_name(unit: TimeUnit) -> &'static str {
     }
 }
 
-/// Arrow schema of columns; every column is nullable, an opaque one has the type null.
+/// Returns the Arrow schema of `columns`. All fields are nullable, and opaque ones have the null type.
 pub fn schema(columns: &[ColumnSpec]) -> SchemaRef {
     let field = |c: &ColumnSpec| match parse(&c.kind) {
         Some(kind) => Field::new(&c.name, kind, true),

@@ -1,4 +1,4 @@
-//! Vectors as Spark's ML saves them, and as texts have them: as lists of all their numbers.
+//! Conversion of Spark ML vectors and vector strings to dense lists of floats.
 
 use std::sync::Arc;
 
@@ -7,13 +7,13 @@ use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::datatypes::{Field, Float64Type, Int8Type, Int32Type};
 use arrow::error::ArrowError;
 
-/// Most numbers of a vector: sparse ones may say that they have billions.
+/// Maximum length of a sparse vector that is converted to dense form. Declared sizes can be in the billions.
 const MOST: usize = 65_536;
 
-/// Type of vectors that have the places of their numbers.
+/// The `type` value of a sparse Spark ML vector.
 const SPARSE: i8 = 0;
 
-/// The numbers of each vector, zeros among them; the message says what is wrong.
+/// Converts Spark ML vectors to dense lists.
 pub fn dense(vectors: &StructArray) -> Result<ArrayRef, String> {
     let part = |name: &str| vectors.column_by_name(name).ok_or_else(|| format!("a vector has no `{name}`"));
     let (kinds, sizes) = (part("type")?.as_primitive::<Int8Type>(), part("size")?.as_primitive::<Int32Type>());
@@ -28,13 +28,13 @@ pub fn dense(vectors: &StructArray) -> Result<ArrayRef, String> {
                 let (size, places) = (usize::try_from(sizes.value(row)).unwrap_or(usize::MAX), indices.value(row));
                 if size > MOST {
                     return Err(format!(
-                        "a sparse vector of {size} numbers; up to {MOST} can be read (hashed texts: make them here, by `hash_words`)"
+                        "a sparse vector of size {size} exceeds the limit of {MOST}; for hashed text, read the original text and use the `hash_words` step instead"
                     ));
                 }
                 numbers.resize(before + size, 0.0);
                 for (place, value) in places.as_primitive::<Int32Type>().values().iter().zip(given) {
                     let slot = usize::try_from(*place).ok().and_then(|place| numbers[before..].get_mut(place));
-                    *slot.ok_or_else(|| format!("a vector of {size} numbers has one at {place}"))? = *value;
+                    *slot.ok_or_else(|| format!("index {place} is out of range for a vector of size {size}"))? = *value;
                 }
             } else {
                 numbers.extend(given);
@@ -49,7 +49,8 @@ pub fn dense(vectors: &StructArray) -> Result<ArrayRef, String> {
     list.map(|list| Arc::new(list) as ArrayRef).map_err(|e: ArrowError| e.to_string())
 }
 
-/// The numbers of a text such as `[1, 2.5]` or `1 2.5`; a missing one is `null` or `nan`. `None`: it is no vector.
+/// Parses a string such as `[1, 2.5]` or `1 2.5`, in which `null` and `nan` are missing values. Returns `None` if it is
+/// not a vector.
 fn numbers(text: &str) -> Option<Vec<Option<f64>>> {
     let text = text.trim();
     let inner = text.strip_prefix('[').map_or(Some(text), |text| text.strip_suffix(']'))?.trim();
@@ -62,17 +63,17 @@ fn numbers(text: &str) -> Option<Vec<Option<f64>>> {
     }
     match inner.contains([',', ';']) {
         true => inner.split([',', ';']).map(|word| number(word.trim())).collect(),
-        // As numpy prints them.
+        // NumPy separates the values with whitespace.
         false => inner.split_whitespace().map(number).collect(),
     }
 }
 
-/// Whether a text is a list of numbers as JSON writes them, and has any.
+/// Returns whether a string is a non-empty, bracketed list of numbers.
 pub(crate) fn is_written(text: &str) -> bool {
     text.starts_with('[') && numbers(text).is_some_and(|numbers| !numbers.is_empty())
 }
 
-/// Texts as vectors; what is none is null.
+/// Parses strings as vectors. Invalid strings become null.
 pub(crate) fn parsed(texts: &StringArray) -> ArrayRef {
     let mut out = ListBuilder::new(Float64Builder::new());
     for text in texts {

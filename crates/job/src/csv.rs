@@ -1,51 +1,51 @@
-//! How delimited text is written: what a job says of it, and what was found out where it says nothing.
+//! CSV options: the dialect of a delimited text file, either configured in the job or detected from the data.
 
 use std::borrow::Cow;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// How delimited text is written. What is absent is found out where the rules of the table allow it ([`crate::reading`]), else
-/// it is as RFC 4180 has it.
+/// The dialect of a delimited text file. Unset options are detected if the table's read rules allow it
+/// ([`crate::reading`]), and otherwise follow RFC 4180.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CsvOptions {
-    /// Between two fields: one ASCII character.
+    /// Field delimiter. Must be an ASCII character.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delimiter: Option<char>,
-    /// First line holds names.
+    /// Whether the first line contains the column names.
     pub header: bool,
-    /// Texts that stand for null in every column, beside the empty field.
+    /// Strings that are read as null in every column, in addition to the empty field.
     #[serde(with = "one_or_many")]
     pub null: Vec<String>,
-    /// Around fields that hold delimiters or line breaks: one ASCII character.
+    /// Quote character for fields that contain delimiters or line breaks. Must be ASCII.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quote: Option<char>,
-    /// Before a quote that belongs to a quoted field: one ASCII character. Two quotes are one all the same.
+    /// Escape character for a quote inside a quoted field. Must be ASCII. A doubled quote is still read as one quote.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub escape: Option<char>,
-    /// Begins lines that are passed over: one ASCII character.
+    /// Lines that start with this ASCII character are skipped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub comment: Option<char>,
-    /// Lines before the first record, which are passed over.
+    /// Number of lines to skip before the first record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub skip: Option<u32>,
-    /// How bytes are letters: a label of the WHATWG's Encoding Standard, such as `windows-1252`.
+    /// Character encoding, as a label of the WHATWG Encoding Standard such as `windows-1252`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,
-    /// Before the fraction of a number: a point, or a comma.
+    /// Decimal separator: a point or a comma.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decimal: Option<char>,
-    /// Between groups of three digits.
+    /// Thousands separator.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub thousands: Option<char>,
-    /// Columns whose numbers have a point before the fraction, where `decimal` is a comma in the others.
+    /// Columns that use a decimal point even though `decimal` is a comma.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub points: Vec<String>,
-    /// What comes first in dates that do not begin with the year.
+    /// Order of day and month in dates that do not start with the year.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dates: Option<DateOrder>,
-    /// Whether blanks around a value and the usual words for "missing" count for nothing in columns that are no text. Nobody writes
-    /// it in a job file: the table's rules say it.
+    /// Whether to trim whitespace and read common missing-value markers as null in non-string columns. The table's read
+    /// rules set this; a job file cannot.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lenient: bool,
 }
@@ -71,7 +71,7 @@ impl Default for CsvOptions {
 }
 
 impl CsvOptions {
-    /// What they come to for one column.
+    /// Returns the effective options for one column.
     pub fn of_column(&self, name: &str) -> Cow<'_, Self> {
         match self.points.iter().any(|column| column == name) {
             true => Cow::Owned(Self { decimal: None, thousands: None, ..self.clone() }),
@@ -80,18 +80,18 @@ impl CsvOptions {
     }
 }
 
-/// What comes first in a date such as 5/1/2026.
+/// The order of day and month in a date such as 5/1/2026.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DateOrder {
-    /// The day: 5 January.
+    /// Day first: 5 January.
     Dmy,
-    /// The month: 1 May.
+    /// Month first: May 1.
     Mdy,
 }
 
 impl DateOrder {
-    /// The word for it in job files.
+    /// Returns the name used in job files.
     pub fn name(self) -> &'static str {
         match self {
             DateOrder::Dmy => "dmy",
@@ -100,7 +100,8 @@ impl DateOrder {
     }
 }
 
-/// Texts as documents have always had them: null, a text, or else a list.
+/// Serializes a list of strings in a backward-compatible form: null if it is empty, a string if it has one element, and
+/// a list otherwise.
 mod one_or_many {
     use super::*;
 

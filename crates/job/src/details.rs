@@ -1,97 +1,98 @@
-//! What may be written beside predictions: what each feature contributed, which leaves a row came to, what fewer trees
-//! would have said.
+//! Optional prediction outputs: feature contributions (SHAP values), leaf indices, staged predictions and raw margins.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{JobError, Train};
 
-/// What is written beside predictions.
+/// Additional outputs to write with the predictions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Details {
-    /// What features contribute to a row's score.
+    /// Per-feature contributions to each row's score.
     pub explain: Option<Explain>,
-    /// The leaf of every tree that a row comes to.
+    /// The index of the leaf that the row reaches in each tree.
     pub leaves: bool,
-    /// Predictions by the first trees: after every so many, and after all.
+    /// Staged predictions: one after every this many boosting rounds, and one after the last round.
     pub staged: Option<u32>,
     /// The raw scores, before the link function.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub margins: bool,
 }
 
-/// Which contributions are written.
+/// Selects the feature contributions to write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Explain {
-    /// Those of all features, a column each.
+    /// All contributions, with one column per feature.
     All,
-    /// The largest of each row, as a list.
+    /// This many of the largest contributions of each row, as a list.
     Largest(u32),
 }
 
-/// Most contributions of a row: columns, or entries of a list.
+/// Maximum number of contributions per row, as columns or as list entries.
 pub const MOST_CONTRIBUTIONS: usize = 2_000;
-/// Most entries of a row's list of leaves or of stages.
+/// Maximum length of a row's list of leaf indices or staged predictions.
 pub const MOST_ENTRIES: usize = 10_000;
 
-/// Trees of a learner that does not say.
+/// Number of trees to assume if the `trees` parameter is not set.
 const DEFAULT_TREES: u64 = 100;
 
 impl Details {
-    /// The keys that ask for something.
+    /// Returns which of the keys `explain`, `leaves` and `staged` are set.
     pub fn asked(&self) -> Vec<&'static str> {
         let all = [("explain", self.explain.is_some()), ("leaves", self.leaves), ("staged", self.staged.is_some())];
         all.into_iter().filter_map(|(key, asked)| asked.then_some(key)).collect()
     }
 
-    /// What a model of this learner does not have, the first of it, by its place in `predict`.
+    /// Returns an error for the first requested output that this learner does not support.
     pub fn refused_by(&self, algorithm: &str) -> Option<JobError> {
         let has = sheaf_learn::registry::learner(algorithm).map_or(&[][..], |learner| learner.details);
         let key = self.asked().into_iter().find(|key| !has.contains(key))?;
         if !has.contains(&"leaves") {
             return Some(not_of_trees(key, &format!("`{algorithm}`")).at_place(key));
         }
-        let message = format!("`{algorithm}` has no stages: its trees stand beside each other, and all are averaged");
-        Some(JobError::at("predict.staged", message).hint("leave `staged` out, or boost: `gradient_boosting`"))
+        let message = format!("`{algorithm}` has no stages: its trees are independent and are averaged");
+        Some(JobError::at("predict.staged", message).hint("remove `staged`, or use `gradient_boosting`"))
     }
 
-    /// What a model does not have, or would have too much of, that is trained so.
+    /// Returns an error if a model trained with `train` would not support the requested outputs, or if they would be
+    /// too long.
     pub fn refused_after(&self, train: &Train) -> Option<JobError> {
         let trees = train.params.get("trees").and_then(Value::as_u64).unwrap_or(DEFAULT_TREES) as usize;
         let too_many = || self.too_many(trees, trees).map(|(key, refusal)| refusal.at_place(key));
         self.refused_by(&train.algorithm).or_else(too_many)
     }
 
-    /// Lists that would be too long over so many trees, grown in so many rounds.
+    /// Returns the offending key and an error if an output list would be too long for a model with this many trees and
+    /// boosting rounds.
     pub fn too_many(&self, trees: usize, rounds: usize) -> Option<(&'static str, Refusal)> {
-        let limit = format!("a list has at most {MOST_ENTRIES} entries");
+        let limit = format!("the maximum is {MOST_ENTRIES}");
         if self.leaves && trees > MOST_ENTRIES {
-            let message = format!("`leaves` would write {trees} numbers a row; {limit}");
-            return Some(("leaves", Refusal { message, hint: "leave `leaves` out".into() }));
+            let message = format!("`leaves` would write {trees} numbers per row; {limit}");
+            return Some(("leaves", Refusal { message, hint: "remove `leaves`".into() }));
         }
         let step = self.staged.filter(|step| rounds.div_ceil((*step).max(1) as usize) > MOST_ENTRIES)?;
-        let message = format!("`staged: {step}` would write {} numbers a row; {limit}", rounds.div_ceil(step.max(1) as usize));
-        let hint = format!("write a wider step: `staged: {}`", rounds.div_ceil(MOST_ENTRIES));
+        let message = format!("`staged: {step}` would write {} numbers per row; {limit}", rounds.div_ceil(step.max(1) as usize));
+        let hint = format!("use a larger interval: `staged: {}`", rounds.div_ceil(MOST_ENTRIES));
         Some(("staged", Refusal { message, hint }))
     }
 
-    /// More columns of contributions, one for each feature and class, than a table should have.
+    /// Returns an error if there would be too many contribution columns. There is one for each feature and class.
     pub fn too_wide(&self, columns: usize) -> Option<JobError> {
         let wide = self.explain == Some(Explain::All) && columns > MOST_CONTRIBUTIONS;
         wide.then(|| {
-            let message = format!("`explain` would write {columns} columns of contributions; at most {MOST_CONTRIBUTIONS} are");
-            JobError::at("predict.explain", message).hint("write the largest of each row as a list: `explain: 20`")
+            let message = format!("`explain` would write {columns} columns of contributions; the maximum is {MOST_CONTRIBUTIONS}");
+            JobError::at("predict.explain", message).hint("write only the largest contributions of each row, as a list: `explain: 20`")
         })
     }
 }
 
-/// Why something cannot be written, and what to do instead.
+/// The reason why a prediction output cannot be written, with a suggested fix.
 pub struct Refusal {
-    /// What is wrong, lower case, no full stop.
+    /// Description of the problem, in lower case and without a final period.
     pub message: String,
-    /// What to do about it.
+    /// Suggested fix.
     pub hint: String,
 }
 
@@ -101,15 +102,15 @@ impl Refusal {
     }
 }
 
-/// What only trees have, asked of something else.
+/// Returns the error for requesting a tree-specific output from another kind of model, which `model_kind` names.
 pub fn not_of_trees(key: &str, what: &str) -> Refusal {
     let (others, hint) = match key {
-        "explain" => (" and linear ones", "leave it out; what features mean to any model says `evaluate: {explain: true}`"),
-        _ => ("", "leave it out"),
+        "explain" => (" and linear models", "remove it; `evaluate: {explain: true}` computes feature importance for any model"),
+        _ => ("", "remove it"),
     };
     let mut trees: Vec<_> = sheaf_learn::registry::learners().filter(|l| l.details.contains(&"leaves")).map(|l| l.name).collect();
     trees.sort_unstable();
-    let message = format!("`{key}` is offered for models of trees ({}){others}, and this one is of {what}", trees.join(", "));
+    let message = format!("`{key}` is supported only for tree models ({}){others}, not for {what}", trees.join(", "));
     let hint = hint.to_owned();
     Refusal { message, hint }
 }
@@ -132,7 +133,7 @@ mod tests {
         assert_eq!(refused("gradient_boosting", 10_000, &all), "fine");
         assert_eq!(refused("linear_regression", 1, &Details::default()), "fine");
         let linear = refused("linear_regression", 1, &all);
-        assert!(linear.starts_with("predict.leaves: `leaves` is offered for models of trees (decision_tree"), "{linear}");
+        assert!(linear.starts_with("predict.leaves: `leaves` is supported only for tree models (decision_tree"), "{linear}");
         assert_eq!(all.refused_by("mlp").unwrap().path, "predict.explain");
         assert!(refused("random_forest", 9, &all).starts_with("predict.staged: `random_forest` has no stages"));
         assert!(refused("gradient_boosting", 10_001, &all).contains("`leaves` would write 10001 numbers"));

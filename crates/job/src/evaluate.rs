@@ -1,4 +1,5 @@
-//! What a job wants to know of its model, what it chooses for it after training, and the limits that it must keep.
+//! Model evaluation settings: metrics, calibration, the decision threshold, and the metric thresholds that a model must
+//! meet.
 
 use std::collections::BTreeMap;
 
@@ -8,67 +9,67 @@ use sheaf_learn::decision::threshold::Threshold;
 use sheaf_learn::metrics::{self, fairness};
 use sheaf_learn::task::Task;
 
-/// What a limit calls the means over the folds, beside the segments.
+/// The pseudo-split name with which a metric threshold refers to the cross-validation mean.
 pub const FOLDS: &str = "folds";
 
-/// Metrics and limits.
+/// The `evaluate` section.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Evaluate {
-    /// Metric names; empty: the usual ones of the task.
+    /// Metric names. If empty, the task's default metrics are used.
     pub metrics: Vec<String>,
-    /// Measures of one's own by name: SQL over the predictions.
+    /// Custom metrics by name, defined as SQL over the predictions.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub own: BTreeMap<String, String>,
-    /// Segments whose rows are scored and measured: train, validation, test; empty: all.
+    /// Splits to evaluate: train, validation or test. If empty, all are evaluated.
     pub segments: Vec<String>,
-    /// Limits by `segment.metric`, in the order of the file.
+    /// Metric thresholds, in the order of the job file.
     pub limits: Vec<Limit>,
-    /// How probabilities are calibrated.
+    /// Probability calibration method.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub calibrate: Option<Method>,
-    /// How the threshold is chosen; absent: 0.5.
+    /// Method for choosing the decision threshold. Defaults to 0.5.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub threshold: Option<Threshold>,
-    /// Prepared columns, or crossings of them, for each value of which the model is measured.
+    /// Prepared columns, or combinations of them, by whose values the metrics are broken down.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub slices: Vec<Vec<String>>,
-    /// Groups that are to be treated alike.
+    /// Groups to compare with fairness metrics.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fairness: Option<Fairness>,
-    /// Intervals of the metrics.
+    /// Confidence intervals for the metrics.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub confidence: Option<Confidence>,
     /// Permutation importance and partial dependence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub explain: Option<Explanation>,
-    /// The model that it has to beat: `publish.promote` in a job file.
+    /// Champion/challenger comparison, written as `publish.promote` in a job file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub contest: Option<Contest>,
 }
 
-/// An alias that the new model takes if it is better on the test rows than the one that has it.
+/// A promotion rule: the new model takes over an alias if it beats the alias's current model on the test split.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Contest {
     /// The alias.
     pub alias: String,
-    /// What decides.
+    /// The metric to compare.
     pub metric: String,
-    /// Whether more of it is better.
+    /// Whether higher values are better.
     pub maximize: bool,
-    /// The whole interval of the gain must lie above this.
+    /// The entire confidence interval of the improvement must be above this margin.
     pub by: f64,
 }
 
 impl Evaluate {
-    /// Whether the rows of a segment are measured; folds always are.
+    /// Returns whether a split is evaluated. Cross-validation folds always are.
     pub fn measures(&self, segment: &str) -> bool {
         segment == FOLDS || self.segments.is_empty() || self.segments.iter().any(|name| name == segment)
     }
 
-    /// The metrics to compute: those asked for or the usual ones, and those that limits and the threshold need. Measures of one's own and
-    /// of fairness are none of them.
+    /// Returns the built-in metrics to compute: the requested or default ones, plus those needed by metric thresholds,
+    /// the decision threshold and promotion. Custom and fairness metrics are excluded.
     pub fn metric_names(&self, task: Task) -> Vec<String> {
         let usual = if self.metrics.is_empty() { metrics::usual(task) } else { Vec::new() };
         let needed = self.limits.iter().map(|limit| &limit.metric).chain(self.threshold.iter().filter_map(Threshold::metric));
@@ -76,40 +77,42 @@ impl Evaluate {
         self.built_in(usual.into_iter().chain(self.metrics.iter().chain(needed).map(String::as_str)))
     }
 
-    /// Of some names those of metrics, as they are called here, each once.
+    /// Returns the distinct canonical names of the built-in metrics among `names`.
     pub fn built_in<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Vec<String> {
         let names = names.into_iter().filter(|name| self.is_built_in(name));
         once_each(names.map(|name| metrics::canonical_name(name).to_owned()))
     }
 
-    /// Whether a name is neither that of a measure of one's own nor of fairness.
+    /// Returns whether a name refers to neither a custom metric nor a fairness metric.
     pub fn is_built_in(&self, name: &str) -> bool {
         !self.own.contains_key(name) && fairness::called(name).is_none()
     }
 
-    /// All that slices rows: what is asked for, and what fairness and limits need.
+    /// Returns all column combinations to slice by: the requested ones, plus those needed by fairness metrics and
+    /// metric thresholds.
     pub fn slicings(&self) -> Vec<Vec<String>> {
         let limited = self.limits.iter().map(|limit| &limit.slice).filter(|slice| !slice.is_empty());
         once_each(self.slices.iter().chain(self.fairness.iter().flat_map(|fairness| &fairness.columns)).chain(limited).cloned())
     }
 
-    /// Whether something is chosen by rows that the model has not seen.
+    /// Returns whether the calibration or the decision threshold must be fitted on held-out rows.
     pub fn chooses(&self) -> bool {
         self.calibrate.is_some() || !matches!(self.threshold, None | Some(Threshold::At(_)))
     }
 
-    /// Whether more is asked than the metrics of whole segments.
+    /// Returns whether the job needs more than the built-in metrics of entire splits.
     pub fn looks_closer(&self) -> bool {
         !self.own.is_empty() || self.confidence.is_some() || !self.slicings().is_empty() || !self.baselines().is_empty()
     }
 
-    /// The other models that limits and the contest name, each once.
+    /// Returns the distinct baseline models that metric thresholds and the promotion rule refer to.
     pub fn baselines(&self) -> Vec<&String> {
         let limiting = self.limits.iter().flat_map(Limit::baselines).map(|baseline| &baseline.model);
         once_each(limiting.chain(self.contest.iter().map(|contest| &contest.alias)))
     }
 }
 
+/// Removes duplicates, retaining the first occurrence of each item.
 pub(crate) fn once_each<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut out = Vec::new();
     for item in items {
@@ -120,23 +123,23 @@ pub(crate) fn once_each<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> 
     out
 }
 
-/// Groups that are to be treated alike.
+/// The groups to compare with fairness metrics.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fairness {
-    /// Prepared columns, or crossings of them.
+    /// Prepared columns, or combinations of them, that define the groups.
     pub columns: Vec<Vec<String>>,
-    /// The class that it is good to be predicted as, or `true` and `false` for the positive and the negative one.
+    /// The class that is the favorable outcome. `true` and `false` mean the positive and the negative class.
     pub favorable: String,
 }
 
-/// Intervals by a bootstrap.
+/// Settings for bootstrap confidence intervals.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Confidence {
-    /// Share of the replicates that an interval holds.
+    /// Confidence level: the fraction of the replicates that an interval covers.
     pub level: f64,
-    /// How many are drawn.
+    /// Number of bootstrap replicates.
     pub replicates: u32,
 }
 
@@ -146,30 +149,31 @@ impl Default for Confidence {
     }
 }
 
-/// What features mean to a model.
+/// Settings for permutation importance and partial dependence.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Explanation {
-    /// What a shuffled feature makes worse; absent: the job's first metric.
+    /// The metric whose degradation measures importance. Defaults to the job's first metric.
     pub metric: Option<String>,
-    /// How often each is shuffled.
+    /// Number of times to permute each feature.
     pub repeats: u32,
-    /// Features whose partial dependence is wanted; empty: the most important ones.
+    /// Features to compute partial dependence for. If empty, the most important features are used.
     pub dependence: Vec<String>,
 }
 
-/// Bounds on one metric of one segment.
+/// Bounds on one metric of one split.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limit {
     /// train, validation, test or [`FOLDS`].
     pub segment: String,
-    /// Name of a metric, a measure of one's own or one of fairness.
+    /// Name of a built-in, custom or fairness metric.
     pub metric: String,
-    /// Columns for each value of which it must hold; of fairness those of the groups.
+    /// Slice columns. The threshold must hold for each of their values. For a fairness metric, these are the group
+    /// columns.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub slice: Vec<String>,
-    /// Slices of fewer rows are not judged.
+    /// Slices with fewer rows are not checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_rows: Option<u64>,
     /// Smallest allowed value.
@@ -178,33 +182,33 @@ pub struct Limit {
     /// Largest allowed value.
     #[serde(default)]
     pub max: Option<f64>,
-    /// Another model whose value over the same rows is the smallest allowed one.
+    /// A baseline model whose metric on the same rows is the lower bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_below: Option<Baseline>,
-    /// One whose value is the largest.
+    /// A baseline model whose metric on the same rows is the upper bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_above: Option<Baseline>,
 }
 
 impl Limit {
-    /// As a job file calls it: `test.auc[region]`.
+    /// Returns the threshold's key in a job file, such as `test.auc[region]`.
     pub fn name(&self) -> String {
         let slice = if self.slice.is_empty() { String::new() } else { format!("[{}]", self.slice.join(",")) };
         format!("{}.{}{slice}", self.segment, self.metric)
     }
 
-    /// The other models that it names.
+    /// Returns the baseline models that the threshold refers to.
     pub fn baselines(&self) -> impl Iterator<Item = &Baseline> {
         self.not_below.iter().chain(&self.not_above)
     }
 }
 
-/// Another model as a bound.
+/// Another model whose metric serves as a bound.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Baseline {
     /// An alias of the job's own model, or `NAME@…`.
     pub model: String,
-    /// By how much its value may be missed.
+    /// Tolerance by which the new model may be worse than the baseline.
     pub by: f64,
 }

@@ -1,8 +1,8 @@
-//! File formats that a table may have: their words in job files, and the endings by which files say them.
+//! Table file formats, with their names in job files and their file extensions.
 
 use serde::{Deserialize, Serialize};
 
-/// File formats that a table may have.
+/// The file format of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Format {
@@ -10,28 +10,28 @@ pub enum Format {
     Parquet,
     /// Delimited text.
     Csv,
-    /// JSON: a record a line, or a list of records.
+    /// JSON: either one record per line or an array of records.
     Json,
     /// Arrow IPC, as a file or a stream; Feather.
     Arrow,
     /// Avro container files.
     Avro,
-    /// `label index:value …`, as LIBSVM has it.
+    /// The LIBSVM text format: `label index:value …`.
     Libsvm,
-    /// A folder with a log that says which of its Parquet files count.
+    /// Delta Lake: a directory of Parquet files with a transaction log.
     Delta,
 }
 
-/// What is known of a format by its name.
+/// The static properties of a format.
 struct Facts {
     format: Format,
-    /// The word in job files and documents.
+    /// Name in job files and stored documents.
     name: &'static str,
-    /// For people.
+    /// Display name.
     title: &'static str,
-    /// Without a point, in lower case; other words for the format.
+    /// File extensions in lower case, without the dot. They are also accepted as format names.
     endings: &'static [&'static str],
-    /// Whether files may be packed as a whole.
+    /// Whether an entire file may be compressed.
     packs: bool,
 }
 
@@ -51,36 +51,36 @@ const FORMATS: &[Facts] = &[
     Facts { format: Format::Delta, name: "delta", title: "Delta", endings: &[], packs: false },
 ];
 
-/// Endings of packed files.
+/// File extensions of compressed files.
 const PACKED: &[&str] = &[".gz", ".zst", ".bz2", ".xz"];
 
 impl Format {
-    /// All of them, the usual ones first.
+    /// Returns all formats, the most common first.
     pub fn all() -> impl Iterator<Item = Format> {
         FORMATS.iter().map(|facts| facts.format)
     }
 
     fn facts(self) -> &'static Facts {
-        FORMATS.iter().find(|facts| facts.format == self).expect("each format has its line")
+        FORMATS.iter().find(|facts| facts.format == self).expect("every format has an entry in FORMATS")
     }
 
-    /// The word in job files and documents.
+    /// Returns the name used in job files and stored documents.
     pub fn name(self) -> &'static str {
         self.facts().name
     }
 
-    /// The name for people.
+    /// Returns the display name.
     pub fn title(self) -> &'static str {
         self.facts().title
     }
 
-    /// What a word means: a name, or the ending of such files.
+    /// Looks up a format by name or file extension.
     pub fn named(word: &str) -> Option<Format> {
         let is = |facts: &&Facts| facts.name == word || facts.endings.contains(&word);
         FORMATS.iter().find(is).map(|facts| facts.format)
     }
 
-    /// The format of a file by its ending, also if it is packed.
+    /// Infers the format from a file name's extension, which a compression extension may follow.
     pub fn of_file(name: &str) -> Option<Format> {
         let name = name.to_ascii_lowercase();
         let unpacked = PACKED.iter().find_map(|packed| name.strip_suffix(packed));

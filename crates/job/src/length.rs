@@ -35,12 +35,12 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| format!("`{text}` is not a valid duration; write 90, 500ms, 30s, 15m, 2h, 7d or 2w"))
 }
 
-/// A duration in a job file. It needs a unit and is a whole number of seconds.
+/// A duration in a job file. It requires a unit and must be an integer number of seconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Length {
     /// The length in seconds.
     pub seconds: u64,
-    /// The same as a SQL interval: `30 days`.
+    /// The duration as a SQL interval, such as `30 days`.
     pub sql: String,
 }
 

@@ -1,7 +1,7 @@
-//! A job: what a job file says once it has been read, and its reader ([`file`]). Pure: it knows no data, files or clocks;
-//! the coordinator checks the job against the data.
+//! Job specification: the typed form of a job file, and its parser ([`file`]).
 //!
-//! The job travels and is stored as the canonical JSON of [`Job`] (sorted keys, no defaults left out).
+//! This crate is pure: it does not access data, files or clocks. The coordinator validates the job against the data. A
+//! job is sent and stored as the canonical JSON of [`Job`], with sorted keys and defaults filled in.
 
 pub mod checks;
 pub mod csv;
@@ -39,64 +39,68 @@ pub use tune::{MOST_TRIALS, Tune};
 
 use reading::Rules;
 
-/// A whole job, parameters already substituted in paths; SQL still holds `$name`, bound when planned.
+/// A complete job specification. Parameters are already substituted in paths. SQL still contains `$name` placeholders,
+/// which are bound during planning.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Job {
-    /// Version of the grammar; 1.
+    /// Version of the job file format. Always 1.
     pub version: u32,
-    /// The experiment; also the registry name unless `publish.model` says another.
+    /// Experiment name. It is also the registered model name, unless `publish.model` overrides it.
     pub name: String,
-    /// The one seed for split, features and training.
+    /// Random seed for the split, the feature steps and training.
     #[serde(default)]
     pub seed: u64,
-    /// Parameters by name, typed by value. `$now` is added when the job is accepted.
+    /// Job parameters by name. Types are inferred from the values. `$now` is added when the job is accepted.
     #[serde(default)]
     pub params: BTreeMap<String, Param>,
-    /// An existing model (`name@version`, `name@alias`, `name@latest` or a job's id) that stands in for features and
-    /// training. Tables, prepare and columns come from its record; those given here override by name.
+    /// An existing model (`name@version`, `name@alias`, `name@latest` or a job ID) to use instead of fitting features
+    /// and training. Tables, `prepare` and columns come from the model's record. Those given in this job override them
+    /// by name.
     #[serde(default)]
     pub model: Option<String>,
-    /// Tables that SQL can see, in the order of the file.
+    /// Tables available to SQL, in the order of the job file.
     #[serde(default)]
     pub tables: Vec<Table>,
-    /// SQL that makes the prepared rows; absent: the last table as it is.
+    /// SQL query that produces the prepared rows. Defaults to all rows of the last table.
     #[serde(default)]
     pub prepare: Option<String>,
     /// Roles of prepared columns.
     #[serde(default)]
     pub columns: Roles,
-    /// Expectations on the prepared rows and on tables.
+    /// Data quality checks on the prepared rows and on tables.
     #[serde(default)]
     pub checks: Vec<Check>,
-    /// How rows get their segment; absent: every row trains.
+    /// Assignment of rows to the train, validation and test splits. If `None`, all rows are training rows.
     #[serde(default)]
     pub split: Option<Split>,
     /// Feature steps, in order.
     #[serde(default)]
     pub features: Vec<FeatureStep>,
-    /// What is trained; absent: a check or transform job. Of a search the first learner, and in a model's record the winner.
+    /// The learner and its parameters, or `None` for a job that only checks or transforms data. In a hyperparameter
+    /// search this is the first candidate, and in a model's record it is the winner.
     #[serde(default)]
     pub train: Option<Train>,
-    /// The search for the best learner and settings.
+    /// Hyperparameter search and model selection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tune: Option<Box<Tune>>,
-    /// Metrics and limits.
+    /// Evaluation metrics and their thresholds.
     #[serde(default)]
     pub evaluate: Evaluate,
-    /// How the model is watched at work. Beside `model` and without `predict` the job is one look at its rows.
+    /// Drift monitoring in production. A job that has `monitor` and `model` but no `predict` runs one monitoring pass
+    /// over its rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monitor: Option<Box<Monitor>>,
-    /// Where the model goes in the registry; absent: kept under the job's id.
+    /// Registry name and alias of the model. If `None`, the model is stored under the job ID.
     #[serde(default)]
     pub publish: Option<Publish>,
-    /// Rows that the model scores when all else has succeeded.
+    /// Batch prediction, which runs after all other phases have succeeded.
     #[serde(default)]
     pub predict: Option<PredictSection>,
-    /// Stages that are written to folders.
+    /// Output directories for intermediate results.
     #[serde(default)]
     pub write: Write,
-    /// Hidden: rows per canonical shard. It enters the fingerprint.
+    /// Rows per canonical shard. This undocumented setting is part of the data fingerprint.
     #[serde(default)]
     pub shard_rows: Option<u32>,
     /// Set if the rows are prepared for a trained model. A job file cannot set it.
@@ -104,15 +108,15 @@ pub struct Job {
     pub scoring: Option<Box<ScoringInput>>,
 }
 
-/// One feature step with its id; as JSON `{"id": …, "kind": {NAME: ARGUMENTS}}`.
+/// A feature step and its ID. Serialized as `{"id": …, "kind": {NAME: ARGUMENTS}}`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "StepForm", into = "StepForm")]
 pub struct FeatureStep {
-    /// Unique in the job; the reader fills in the name or `name_2` ….
+    /// ID that is unique within the job. Defaults to the step name, then `name_2` and so on.
     pub id: String,
-    /// Which of [`features::STEPS`].
+    /// Name of an entry in [`features::STEPS`].
     pub name: String,
-    /// What it takes, as the step's own type reads it.
+    /// Arguments, which are deserialized into the step's argument type.
     pub args: Value,
 }
 
@@ -136,84 +140,89 @@ impl TryFrom<StepForm> for FeatureStep {
         let mut kinds = form.kind.into_iter();
         match (kinds.next(), kinds.next()) {
             (Some((name, args)), None) => Ok(Self { id: form.id, name, args }),
-            _ => Err(format!("step `{}` has one kind", form.id)),
+            _ => Err(format!("step `{}` must have exactly one kind", form.id)),
         }
     }
 }
 
-/// A parameter's value, typed as it was written.
+/// The value of a job parameter, with the type inferred from the job file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Param {
-    /// true or false.
+    /// A boolean.
     Bool(bool),
-    /// A whole number.
+    /// An integer.
     Int(i64),
     /// Any other number.
     Float(f64),
     /// An ISO date `YYYY-MM-DD`.
     Date(String),
-    /// An ISO date and time, taken as UTC.
+    /// An ISO date and time, interpreted as UTC.
     Timestamp(String),
-    /// Any other text.
+    /// Any other string.
     Text(String),
 }
 
-/// A named input: files, or a view over tables that stand before it.
+/// A named input table: either files or a SQL view over previously declared tables.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Table {
     /// Name in SQL.
     pub name: String,
-    /// File, folder or glob; absolute path or URL (the client resolves paths relative to the file). Empty for a view.
+    /// File, directory or glob pattern, as an absolute path or URL. The client resolves paths that are relative to the
+    /// job file. Empty for a view.
     #[serde(default)]
     pub path: String,
-    /// SQL of a view; then nothing else is said. It may hold `$name`, bound when planned.
+    /// SQL definition of a view, which excludes the file options. It may contain `$name` placeholders, which are bound
+    /// during planning.
     #[serde(default)]
     pub sql: Option<String>,
-    /// Format; absent: by the file's ending.
+    /// File format. Inferred from the file extension if `None`.
     #[serde(default)]
     pub format: Option<Format>,
     /// Options for CSV.
     #[serde(default)]
     pub csv: CsvOptions,
-    /// The column that says when a row was known.
+    /// The column that holds the time at which each row became known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
     /// Declared column types (Arrow-like lower-case names: int64, float64, utf8, bool, date, timestamp) by column.
     #[serde(default)]
     pub schema: BTreeMap<String, String>,
-    /// Columns that the section `history` makes, of its view.
+    /// Columns that the `history` section generates. Set only on that section's view.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub made: Vec<String>,
-    /// It takes the place of the table of the same name for all that stand behind it. Nobody can say so in a job.
+    /// If set, this table shadows the earlier table of the same name for all tables declared after it. A job file
+    /// cannot set it.
     #[serde(skip)]
     pub again: bool,
     /// The column names that the job ignores, drops or excludes. The planner sets them; a job file cannot.
     #[serde(skip)]
     pub removed: Vec<String>,
-    /// By which rules the files are read; nobody writes it in a job file.
+    /// Version of the rules for reading the files. A job file cannot set it.
     #[serde(default = "Rules::first", skip_serializing_if = "Rules::is_first")]
     pub rules: Rules,
-    /// Types that the training of a model found, by column: a column of delimited text that can be read so is. Nobody
-    /// writes them in a job file.
+    /// Column types that were inferred when the model was trained. A CSV column is read as this type if its values
+    /// allow it. A job file cannot set them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub types: BTreeMap<String, String>,
 }
 
 impl Table {
-    /// A table of files.
+    /// Creates a table that reads the files at `path`.
     pub fn at(name: impl Into<String>, path: impl Into<String>) -> Self {
         Self { name: name.into(), path: path.into(), ..Self::default() }
     }
 
-    /// A view.
+    /// Creates a SQL view.
     pub fn view(name: impl Into<String>, sql: impl Into<String>) -> Self {
         Self { name: name.into(), sql: Some(sql.into()), ..Self::default() }
     }
 
-    /// This table as another one says: a path alone keeps how the files are written, anything else stands as it is. Files
-    /// for files are read by the same rules, with the same types.
+    /// Returns this table as overridden by `other`.
+    ///
+    /// If `other` gives only a path, the format and options of this table are retained. Otherwise `other` replaces it.
+    /// When both tables read files, the read rules and inferred types are always retained.
     #[must_use]
     pub fn replaced_by(&self, other: &Table) -> Table {
         let path_alone = *other == Table { rules: other.rules, ..Table::at(&other.name, &other.path) };
@@ -229,68 +238,68 @@ impl Table {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Roles {
-    /// What is learnt.
+    /// The label column.
     pub target: Option<String>,
     /// The function that a regression applies to the target before training, and inverts in every prediction.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target_transform: Option<TargetTransform>,
-    /// The value of the target that counts as positive (binary targets other than 0/1 and booleans).
+    /// The target value of the positive class, for binary targets other than 0/1 and booleans.
     pub positive: Option<Value>,
-    /// Row identity; several columns make a compound key.
+    /// Columns that identify a row. Several columns form a composite key.
     pub key: Vec<String>,
     /// Event time.
     pub time: Option<String>,
-    /// Entity that must not stand on both sides of a split.
+    /// Group column. All rows of a group are assigned to the same split.
     pub group: Option<String>,
-    /// What rows are ranked within; rows of a query stay together in a shard and in a segment.
+    /// Query ID for learning to rank. All rows of a query are in the same shard and the same split.
     pub query: Option<String>,
     /// Non-negative row weight.
     pub weight: Option<String>,
     /// Added to the linear predictor.
     pub offset: Option<String>,
-    /// Integer columns that are codes.
+    /// Integer columns that hold category codes.
     pub categorical: Vec<String>,
-    /// Kept, never features.
+    /// Columns that are retained but never used as features.
     pub ignore: Vec<String>,
 }
 
-/// One expectation.
+/// A data quality check, as configured in a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Check {
-    /// Name in the report; the reader fills in a default.
+    /// Name shown in the report. The parser supplies a default.
     pub name: String,
-    /// What happens when it is broken.
+    /// Effect of a failure on the job.
     #[serde(default)]
     pub severity: Severity,
-    /// Row-wise SQL condition: only these rows are looked at.
+    /// Row-wise SQL predicate that selects the rows to check.
     #[serde(default, rename = "where")]
     pub filter: Option<String>,
-    /// The table that it is about; absent: the prepared rows.
+    /// The table to check. Defaults to the prepared rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
-    /// What is expected.
+    /// The kind of check and its arguments.
     pub rule: Rule,
 }
 
-/// What a broken expectation does.
+/// The effect of a failed check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// Ends the job.
+    /// The job fails.
     #[default]
     Fail,
-    /// Is reported.
+    /// The failure is reported as a warning.
     Warn,
 }
 
-/// What is expected; as JSON `{KIND: ARGUMENTS}`.
+/// The kind and arguments of a check. Serialized as `{KIND: ARGUMENTS}`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "BTreeMap<String, Value>", into = "BTreeMap<String, Value>")]
 pub struct Rule {
-    /// Which of [`checks::KINDS`].
+    /// Name of an entry in [`checks::KINDS`].
     pub kind: String,
-    /// What it takes, as the kind's own type reads it.
+    /// Arguments, which are deserialized into the check's argument type.
     pub args: Value,
 }
 
@@ -307,48 +316,48 @@ impl TryFrom<BTreeMap<String, Value>> for Rule {
         let mut kinds = form.into_iter();
         match (kinds.next(), kinds.next()) {
             (Some((kind, args)), None) => Ok(Self { kind, args }),
-            _ => Err("a check has one kind"),
+            _ => Err("a check must have exactly one kind"),
         }
     }
 }
 
-/// What is trained.
+/// The `train` section: a learner and its hyperparameters.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Train {
     /// Name in the registry of algorithms.
     pub algorithm: String,
-    /// Its own parameters, checked by the algorithm.
+    /// Hyperparameters, which the algorithm validates.
     #[serde(default)]
     pub params: BTreeMap<String, Value>,
 }
 
-/// Where the model goes.
+/// The `publish` section, which registers and exports the model.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Publish {
-    /// Registry name; absent: the job's name.
+    /// Registered model name. Defaults to the job name.
     pub model: Option<String>,
     /// Alias that points to the new version.
     pub alias: Option<String>,
-    /// Formats of others that the model is written in as well.
+    /// Additional formats to export the model to.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub export: Vec<ExportFormat>,
 }
 
-/// A format of others.
+/// A third-party model format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ExportFormat {
-    /// Open neural network exchange.
+    /// Open Neural Network Exchange (ONNX).
     Onnx,
 }
 
 impl ExportFormat {
-    /// All of them.
+    /// All export formats.
     pub const ALL: [ExportFormat; 1] = [ExportFormat::Onnx];
 
-    /// Name in job files, and the ending of files.
+    /// Returns the name used in job files, which is also the file extension.
     pub fn name(self) -> &'static str {
         match self {
             ExportFormat::Onnx => "onnx",
@@ -356,45 +365,46 @@ impl ExportFormat {
     }
 }
 
-/// Which rows the job's model scores, and where the predictions go.
+/// The `predict` section: the input and output of batch prediction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PredictSection {
-    /// Table or view whose rows are scored; absent: what `prepare` gives.
+    /// The table or view to score. Defaults to the result of `prepare`.
     #[serde(default)]
     pub from: Option<String>,
     /// Tables that replace those of the same name.
     #[serde(default)]
     pub tables: Vec<Table>,
-    /// Row-wise SQL condition: only these rows are scored.
+    /// Row-wise SQL predicate that selects the rows to score.
     #[serde(default, rename = "where")]
     pub filter: Option<String>,
-    /// Columns written beside the key and the prediction.
+    /// Columns to write in addition to the key and the prediction.
     #[serde(default)]
     pub keep: Vec<String>,
-    /// Folder to write, here or in an object store.
+    /// Output directory, either local or in an object store.
     pub to: String,
-    /// What becomes of rows that are there.
+    /// Handling of rows that already exist in the output directory.
     #[serde(default, skip_serializing_if = "Mode::is_default")]
     pub mode: Mode,
-    /// What the folder becomes that is not there yet; absent: one of Parquet files.
+    /// Format of a newly created output directory. Defaults to Parquet files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<Format>,
-    /// What is written beside the predictions.
+    /// Additional outputs, such as feature contributions.
     #[serde(default)]
     pub details: Details,
 }
 
-/// What becomes of the rows that are in a folder when more are written to it.
+/// Specifies what happens to existing rows in an output directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// No mode was given. They are replaced if the same job wrote all of them; otherwise the job is rejected.
+    /// No mode was given. Existing rows are replaced if the same job wrote all of them. Otherwise the job is rejected.
     #[default]
     ReplaceOwn,
-    /// As the default, except that the rows of a Delta table are replaced whoever wrote them: they stay in its history.
+    /// Like the default, except that the rows of a Delta table are replaced regardless of who wrote them. They remain
+    /// in the table's history.
     Overwrite,
-    /// They stay, and the new rows stand in files beside theirs.
+    /// Existing rows are retained, and the new rows are added as new files.
     Append,
 }
 
@@ -408,24 +418,25 @@ impl Mode {
     }
 }
 
-/// Folders that stages are written to, as Parquet files in canonical order.
+/// The `write` section: output directories for intermediate results, which are written as Parquet files in canonical
+/// order.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Write {
-    /// Prepared rows.
+    /// Output directory for the prepared rows.
     pub prepared: Option<String>,
-    /// The feature matrix, with key and roles beside it.
+    /// Output directory for the feature matrix, including the key and other role columns.
     pub features: Option<String>,
-    /// What becomes of rows that are there.
+    /// Handling of rows that already exist in the output directories.
     #[serde(skip_serializing_if = "Mode::is_default")]
     pub mode: Mode,
-    /// What folders become that are not there yet; absent: ones of Parquet files.
+    /// Format of newly created output directories. Defaults to Parquet files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub format: Option<Format>,
 }
 
 impl Job {
-    /// A job that says no more than its name.
+    /// Creates an empty job with the given name.
     pub fn named(name: impl Into<String>) -> Self {
         Self {
             version: 1,
@@ -451,7 +462,7 @@ impl Job {
         }
     }
 
-    /// Into how many folds training rows are drawn, if they are.
+    /// Returns the number of cross-validation folds, if any.
     pub fn folds(&self) -> Option<u32> {
         match &self.split {
             Some(Split::Random { folds, .. } | Split::Column { folds, .. } | Split::Time(TimeSplit { folds, .. })) => *folds,
@@ -459,34 +470,34 @@ impl Job {
         }
     }
 
-    /// The model that training goes on from, as the job names it.
+    /// Returns the reference to the model that training is warm-started from, if any.
     pub fn warm_start(&self) -> Option<&str> {
         self.train.as_ref()?.params.get(warm_start::NAME)?.as_str()
     }
 }
 
-/// Something in the job that is wrong, and where. `path` is written as in the file (`features[1].impute.columns`).
+/// A validation error in a job, with its location as a key path such as `features[1].impute.columns`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{path}{}{message}{}", if path.is_empty() { "" } else { ": " }, hint.as_ref().map(|h| format!("\n  hint: {h}")).unwrap_or_default())]
 pub struct JobError {
-    /// Place in the job file; empty for the whole job.
+    /// Key path in the job file. Empty if the error concerns the whole job.
     pub path: String,
-    /// What is wrong, lower case, no full stop.
+    /// Description of the problem, in lower case and without a final period.
     pub message: String,
-    /// What to do about it.
+    /// Suggested fix.
     pub hint: Option<String>,
-    /// What code may ask about it; the wording is for people.
+    /// Machine-readable category. Code should match on this instead of the message.
     #[serde(default, skip_serializing_if = "ErrorKind::is_other")]
     pub kind: ErrorKind,
 }
 
-/// Errors of a job that some caller tells apart.
+/// Categories of job errors that callers need to distinguish.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorKind {
-    /// SQL names a column that is not there: its name, without that of a table.
+    /// SQL refers to a column that does not exist. Holds the unqualified column name.
     UnknownColumn(String),
-    /// Any other.
+    /// Any other error.
     #[default]
     Other,
 }
@@ -498,7 +509,7 @@ impl ErrorKind {
 }
 
 impl JobError {
-    /// What a learner says against its parameters, or against the data.
+    /// Converts a learner's error about its parameters or the data.
     pub fn of_learner(error: sheaf_learn::algorithm::LearnError) -> Self {
         use sheaf_learn::algorithm::LearnError;
         match error {
@@ -507,18 +518,18 @@ impl JobError {
         }
     }
 
-    /// An error at a place.
+    /// Creates an error at the given key path.
     pub fn at(path: impl Into<String>, message: impl Into<String>) -> Self {
         Self { path: path.into(), message: message.into(), hint: None, kind: ErrorKind::Other }
     }
 
-    /// Says which kind it is.
+    /// Sets the error's category.
     #[must_use]
     pub fn of_kind(self, kind: ErrorKind) -> Self {
         Self { kind, ..self }
     }
 
-    /// Adds the remedy.
+    /// Adds a suggested fix.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());

@@ -1,67 +1,70 @@
-//! How a model is watched at work. It travels with the model; a job that uses the model may say other things, key by key.
+//! Monitoring settings for a model in production: drift, prediction, fairness and quality thresholds.
+//!
+//! The settings are stored with the model. A job that uses the model may override them key by key.
 
 use serde::{Deserialize, Serialize};
 use sheaf_learn::metrics::fairness;
 
 use crate::{Evaluate, Fairness, Limit};
 
-/// Measures of fairness that need no labels.
+/// Fairness metrics that do not require labels.
 pub const WITHOUT_LABELS: [&str; 2] = ["disparate_impact", "statistical_parity"];
 
-/// The section `monitor`.
+/// The `monitor` section.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Monitor {
-    /// Limits on the columns that the model reads.
+    /// Thresholds on the model's input columns.
     pub drift: Vec<Bound>,
-    /// Limits on the columns that it gives.
+    /// Thresholds on the model's output columns.
     pub prediction: Vec<Bound>,
-    /// Limits on fairness between the groups of some columns.
+    /// Thresholds on fairness metrics between groups.
     pub fairness: Vec<Bound>,
-    /// Limits on metrics over rows that have labels; with columns for each of their values.
+    /// Thresholds on model metrics over labeled rows. If a threshold lists columns, it applies to each of their values.
     pub quality: Vec<Bound>,
-    /// Columns for each value of which figures are kept.
+    /// Columns by whose values the metrics are broken down.
     pub slices: Vec<String>,
-    /// The class that it is good to be predicted as; absent: the positive one.
+    /// The class that is the favorable outcome. Defaults to the positive class.
     pub favorable: Option<String>,
-    /// The table with labels that came later: the key's columns, and the target.
+    /// The table of delayed labels, which has the key columns and the target.
     pub labels: Option<String>,
-    /// Fewer rows, in all or in a slice, are not judged.
+    /// Minimum number of rows, overall or in a slice, for thresholds to be checked.
     pub min_rows: Option<u64>,
-    /// Share of the looks at rows without drift that may break a limit on a distance from training.
+    /// False alarm rate: the fraction of monitoring runs without drift that may violate a threshold on the distance
+    /// from the training data.
     pub false_alarms: Option<f64>,
 }
 
-/// Bounds on one figure of some columns.
+/// Bounds on one monitoring metric for a set of columns.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Bound {
-    /// The figure or metric.
+    /// Name of the metric.
     pub metric: String,
     /// Smallest allowed value.
     pub min: Option<f64>,
     /// Largest allowed value.
     pub max: Option<f64>,
-    /// Its columns; empty: all that have the figure.
+    /// The columns to check. If empty, all columns that have the metric are checked.
     pub columns: Vec<String>,
-    /// Columns that it does not hold for.
+    /// Columns to exclude.
     pub except: Vec<String>,
 }
 
 impl Bound {
-    /// Whether it is about a column.
+    /// Returns whether the threshold applies to a column.
     pub fn covers(&self, column: &String) -> bool {
         (self.columns.is_empty() || self.columns.contains(column)) && !self.except.contains(column)
     }
 
-    /// Whether a value keeps it.
+    /// Returns whether a value is within the bounds.
     pub fn allows(&self, value: f64) -> bool {
         self.min.is_none_or(|min| value >= min) && self.max.is_none_or(|max| value <= max)
     }
 }
 
 impl Monitor {
-    /// This one, with what another says where it is silent.
+    /// Returns these settings, with unset keys taken from `fallback`.
     #[must_use]
     pub fn over(self, below: Monitor) -> Monitor {
         fn or<T>(own: Vec<T>, below: Vec<T>) -> Vec<T> {
@@ -80,7 +83,7 @@ impl Monitor {
         }
     }
 
-    /// With the usual limits, if it has none at all.
+    /// Adds the default thresholds if there are none at all.
     #[must_use]
     pub fn or_usual(self) -> Monitor {
         if [&self.drift, &self.prediction, &self.fairness, &self.quality].iter().any(|bounds| !bounds.is_empty()) {
@@ -90,22 +93,22 @@ impl Monitor {
         Monitor { drift: vec![at_most("psi", 0.2), at_most("null_shift", 0.1)], prediction: vec![at_most("psi", 0.2)], ..self }
     }
 
-    /// `min_rows`, or 100.
+    /// Returns `min_rows`, which defaults to 100.
     pub fn least_rows(&self) -> u64 {
         self.min_rows.unwrap_or(100)
     }
 
-    /// `false_alarms`, or 1 %.
+    /// Returns `false_alarms`, which defaults to 1%.
     pub fn alarm_rate(&self) -> f64 {
         self.false_alarms.unwrap_or(0.01)
     }
 
-    /// The columns of slices and of fairness, each once.
+    /// Returns the distinct slice and fairness columns.
     pub fn groups(&self) -> Vec<String> {
         crate::evaluate::once_each(self.slices.iter().chain(self.fairness.iter().flat_map(|bound| &bound.columns)).cloned())
     }
 
-    /// An evaluation with what is asked here of rows that have labels.
+    /// Extends evaluation settings with the slices and thresholds that require labels.
     pub fn with_labels(&self, mut evaluate: Evaluate) -> Evaluate {
         evaluate.slices.extend(self.slices.iter().map(|column| vec![column.clone()]));
         for bound in

@@ -1,12 +1,14 @@
-//! The version of the rules by which files become columns.
+//! Versioning of the rules for parsing files into columns, so that a model's data is always read as it was in training.
 
 use serde::{Deserialize, Serialize};
 
 use crate::JobError;
 
-/// Version of the rules by which files become columns: what an option that is not given means, which texts are null,
-/// which type a column has. It rises when a file that could be read before is read otherwise. Documents without one are
-/// of the first version; what is new is read by the newest.
+/// The version of the rules for parsing files into columns: the defaults of options, the strings that are null, and
+/// type inference.
+///
+/// The version increases whenever a previously readable file would be read differently. Documents without a version use
+/// the first one, and new tables use the newest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Rules(u32);
@@ -14,32 +16,32 @@ pub struct Rules(u32);
 impl Rules {
     /// The first version.
     pub const FIRST: Rules = Rules(1);
-    /// The newest version that this program knows.
+    /// The newest version that this build supports.
     pub const NEWEST: Rules = Rules(2);
 
-    /// Whether options that are not given are found out, and values are read as people mean them: since the second version.
-    /// Before, text was as RFC 4180 has it, and a column of numbers was text as soon as one value was none.
+    /// Returns whether unset options are detected from the data and values are parsed leniently, which is the case
+    /// since version 2. Version 1 follows RFC 4180, and reads a column as strings if any of its values is not a number.
     pub fn finds_out(self) -> bool {
         self > Self::FIRST
     }
 
-    /// The version of documents that say none.
+    /// Returns the version of documents that do not specify one.
     pub fn first() -> Self {
         Self::FIRST
     }
 
-    /// Whether it need not be written.
+    /// Returns whether this is the first version, which is omitted when serializing.
     pub fn is_first(&self) -> bool {
         *self == Self::FIRST
     }
 
-    /// An error if a newer program read the table: this one would read other values.
+    /// Fails if this build does not support the version, because it could read different values.
     pub fn known(self, at: &str) -> Result<Self, JobError> {
         if (Self::FIRST..=Self::NEWEST).contains(&self) {
             return Ok(self);
         }
-        let message = format!("the table is read by rules of version {}, this program knows up to {}", self.0, Self::NEWEST.0);
-        Err(JobError::at(at, message).hint("use the program that trained the model, or a newer one"))
+        let message = format!("the table requires version {} of the read rules, but this build supports only up to version {}", self.0, Self::NEWEST.0);
+        Err(JobError::at(at, message).hint("use the version of Sheaf that trained the model, or a newer one"))
     }
 }
 
@@ -58,6 +60,6 @@ mod tests {
     fn rules_of_a_newer_program_are_refused() {
         assert_eq!(Rules::NEWEST.known("tables.t"), Ok(Rules::NEWEST));
         let error = Rules(Rules::NEWEST.0 + 1).known("tables.t").unwrap_err();
-        assert!(error.to_string().starts_with("tables.t: the table is read by rules of version"), "{error}");
+        assert!(error.to_string().starts_with("tables.t: the table requires version"), "{error}");
     }
 }

@@ -1,5 +1,7 @@
-//! What there is, from the tables that everything else is made from: learners with their parameters, steps, metrics, tasks.
-//! `sheaf algorithms`, `sheaf steps` and `sheaf metrics` show it, and docs/reference/parameters.md is [`page`].
+//! Reference documentation, generated from the registries of learners, feature steps, checks, metrics and tasks.
+//!
+//! `sheaf algorithms`, `sheaf steps`, `sheaf checks` and `sheaf metrics` print it, and [`markdown_page`] generates
+//! docs/reference/parameters.md.
 
 use std::fmt::Write as _;
 
@@ -12,14 +14,15 @@ pub use crate::checks::{KINDS, Kind, called as check_called};
 pub use crate::features::{STEPS, Step, Takes};
 pub use crate::file::step_called;
 
-/// A parameter in words: name, value, what it is where it is not written, what it does, what other tools call it.
+/// Returns a parameter's name, valid values, default, description and aliases as display strings.
 pub fn in_words(param: &Param) -> [String; 5] {
     let name = |name: &&str| (*name).to_owned();
     let same: Vec<String> = param.same.iter().map(name).collect();
     [param.name.into(), param.range.expected(), param.unsaid.words().into(), param.doc.into(), same.join(", ")]
 }
 
-/// Metrics of a task in words: names of one meaning together, what they mean, and whether they are reported where the job names none.
+/// Returns the metrics of a task, grouped by description. Each group has its names, its description, and whether it is
+/// reported by default.
 pub fn metrics_of(task: Task) -> Vec<(Vec<&'static str>, &'static str, bool)> {
     let mut all: Vec<(Vec<&str>, &str, bool)> = Vec::new();
     for metric in metrics::of(task) {
@@ -35,38 +38,38 @@ pub fn metrics_of(task: Task) -> Vec<(Vec<&'static str>, &'static str, bool)> {
     all
 }
 
-/// What a learner takes, in a line.
+/// Returns a one-line description of the features that a learner supports.
 pub fn takes(entry: &Entry) -> String {
-    let text = if entry.takes_text { "numbers, text and codes as they are" } else { "numbers; text by `one_hot` or `hash`" };
-    let missing = if entry.takes_missing { "missing values as they are" } else { "no missing values: `impute` them" };
+    let text = if entry.takes_text { "numeric, string and categorical columns are supported natively" } else { "numeric columns only (encode strings with `one_hot` or `hash`)" };
+    let missing = if entry.takes_missing { "missing values are supported" } else { "missing values are not supported (use `impute`)" };
     format!("{text}; {missing}")
 }
 
-/// Names in code, with commas.
+/// Formats names as a comma-separated list of Markdown code spans.
 fn code<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> String {
     names.into_iter().map(|name| format!("`{}`", name.as_ref())).collect::<Vec<_>>().join(", ")
 }
 
 fn parameters(page: &mut String, rows: &[Param]) {
-    let _ = writeln!(page, "\n| name | value | not written | what | other tools' names |\n|---|---|---|---|---|");
+    let _ = writeln!(page, "\n| name | value | default | description | aliases |\n|---|---|---|---|---|");
     for param in rows {
         let [name, value, unsaid, doc, _] = in_words(param);
         let _ = writeln!(page, "| `{name}` | {value} | {unsaid} | {doc} | {} |", code(param.same));
     }
 }
 
-/// The page of the documentation.
+/// Generates the Markdown reference page.
 pub fn page() -> String {
     let mut page = String::from(
         "# Reference
 
-What can stand in `train`, `features`, `checks` and `evaluate` of a [job file](job-file.md). The program shows the same: `sheaf algorithms NAME`,
-`sheaf steps NAME`, `sheaf checks NAME`, `sheaf metrics`. This page is made from its tables. What another tool calls the same thing is taken, with a note;
-where only the name is the same, the answer says what to write.
+This page lists the algorithms, hyperparameters, feature steps, checks and metrics that a [job file](job-file.md) can use. It is generated from the same definitions as the output of `sheaf algorithms NAME`,
+`sheaf steps NAME`, `sheaf checks NAME` and `sheaf metrics`. Aliases are the names that other tools use for the same setting; Sheaf accepts them and prints a note.
+If another tool's parameter has no exact equivalent, the error message explains what to use instead.
 
 ## Algorithms
 
-| `algorithm` | task | what |
+| `algorithm` | task | description |
 |---|---|---|
 ",
     );
@@ -75,7 +78,7 @@ where only the name is the same, the answer says what to write.
     }
     for entry in registry::learners() {
         let _ = writeln!(page, "\n### `{}`\n\nFeatures: {}.", entry.name, takes(entry));
-        let _ = writeln!(page, "Also called {}.", code(entry.same));
+        let _ = writeln!(page, "Aliases: {}.", code(entry.same));
         parameters(&mut page, entry.params);
     }
     tasks_and_kinds(&mut page);
@@ -90,14 +93,14 @@ where only the name is the same, the answer says what to write.
     }
     page.push_str("\n## Checks\n");
     for kind in KINDS {
-        let _ = writeln!(page, "\n### `{}`\n\nHolds when {}.", kind.name, kind.doc);
+        let _ = writeln!(page, "\n### `{}`\n\nPasses if {}.", kind.name, kind.doc);
         parameters(&mut page, kind.keys);
     }
-    page.push_str("\n## Metrics\n\nThose in bold are reported where the job names none.\n");
+    page.push_str("\n## Metrics\n\nMetrics in bold are reported by default.\n");
     for facts in TASKS {
         let _ =
             writeln!(page, "\n### {}\n\nTarget: {}. Predictions: {}.\n", capital(facts.name), facts.target, facts.predictions);
-        let _ = writeln!(page, "| metric | what |\n|---|---|");
+        let _ = writeln!(page, "| metric | description |\n|---|---|");
         let usual = metrics::usual(facts.task);
         for (names, doc, _) in metrics_of(facts.task) {
             let name = |name: &str| if usual.contains(&name) { format!("**`{name}`**") } else { format!("`{name}`") };
@@ -114,13 +117,13 @@ fn tasks_and_kinds(page: &mut String) {
         let learners = code(registry::learners().filter(|entry| entry.tasks.contains(&facts.task)).map(|entry| entry.name));
         let _ = writeln!(page, "| `{}` | {} | {} | {learners} |", facts.name, facts.target, facts.predictions);
     }
-    page.push_str("\n## Kinds of model\n\n| kind | what |\n|---|---|\n");
+    page.push_str("\n## Kinds of model\n\n| kind | description |\n|---|---|\n");
     for (name, doc) in sheaf_learn::model::KINDS {
         let _ = writeln!(page, "| `{}` | {} |", name.to_lowercase(), doc.trim());
     }
 }
 
-/// Names of the tasks of a learner.
+/// Returns the names of a learner's tasks, separated by commas.
 pub fn tasks(entry: &Entry) -> String {
     entry.tasks.iter().map(|task| task.name()).collect::<Vec<_>>().join(", ")
 }

@@ -1,4 +1,5 @@
-//! What a trained model expects of the rows that it scores. It is derived from the model and is not part of a job file.
+//! Scoring input requirements: what a trained model expects of the rows that it scores. They are derived from the model
+//! and are not part of a job file.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,15 +9,15 @@ use crate::CsvOptions;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ScoringInput {
-    /// The query that gives the model's prepared rows. It is the job's `prepare` or one of its views.
+    /// The query that produces the model's prepared rows. It is the job's `prepare` or one of its views.
     pub query: String,
     /// The prepared columns that predictions depend on.
     pub features: Vec<String>,
     /// The prepared columns that are written with the predictions.
     pub keep: Vec<String>,
-    /// The tables as training read them.
+    /// The schemas of the tables at training time.
     pub tables: Vec<TrainingTable>,
-    /// Whether the rows need a label.
+    /// The extent to which the rows need a label.
     pub labels: LabelUse,
 }
 
@@ -28,15 +29,15 @@ pub struct TrainingTable {
     pub name: String,
     /// The name and type name of each column, in order.
     pub columns: Vec<(String, String)>,
-    /// How numbers, dates and missing values were spelled in text.
+    /// The format of numbers, dates and missing values in delimited text.
     pub text: CsvOptions,
 }
 
-/// What scoring does with the filters and expressions that only serve the label.
+/// The handling, during scoring, of filters and expressions that are needed only for the label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LabelUse {
-    /// They stay, because the model is evaluated.
+    /// They are retained, because the model is evaluated.
     Required,
     /// The filters are dropped, and the label is computed only if its source columns are present.
     Optional,

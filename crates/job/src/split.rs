@@ -1,17 +1,17 @@
-//! How rows get their segment, as a job says it.
+//! Train/validation/test split settings: random, stratified, by column or by time.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Bounds, Job, Roles, TimeSplit};
 
-/// The cross-validation fold of each group, sorted by the group's canonical text. Rows with a null are one group.
+/// The cross-validation fold of each group, sorted by the group's canonical string. All nulls form one group.
 pub type GroupFolds = Vec<(Option<String>, u32)>;
 
-/// How rows get their segment.
+/// The method for assigning rows to the train, validation and test splits.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "by", deny_unknown_fields)]
 pub enum Split {
-    /// By a salted hash of the row id; fractions of all rows.
+    /// Assigns rows by a salted hash of the row ID. The sizes are fractions of all rows.
     Random {
         /// Fraction for test, 0 ≤ f < 1.
         #[serde(default)]
@@ -19,20 +19,20 @@ pub enum Split {
         /// Fraction for validation.
         #[serde(default)]
         validation: f64,
-        /// Own seed; else the job's.
+        /// Seed for the split. Defaults to the job's seed.
         #[serde(default)]
         seed: Option<u64>,
-        /// Folds that training rows are drawn into: a model of the others is measured on each.
+        /// Number of cross-validation folds. Each fold evaluates a model trained on the other folds.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         folds: Option<u32>,
-        /// The same shares of the rows of every value of a column.
+        /// Stratification, which gives every value of a column the same proportions.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         strata: Option<Strata>,
-        /// The folds of groups, if there are few; known once the rows have been counted.
+        /// The fold of each group, if there are few groups. Filled in after the rows have been counted.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         groups: GroupFolds,
     },
-    /// By a text column that says `train`, `validation` or `test` (values can be renamed).
+    /// Assigns rows by a string column whose values are `train`, `validation` and `test`, or configured equivalents.
     Column {
         /// The prepared column; it becomes a role, never a feature.
         column: String,
@@ -45,36 +45,38 @@ pub enum Split {
         /// Value that means test; default "test".
         #[serde(default)]
         test: Option<String>,
-        /// Folds that training rows are drawn into, by the job's seed.
+        /// Number of cross-validation folds, which are assigned with the job's seed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         folds: Option<u32>,
-        /// Validation rows train as well: [`Split::joined`]. Nobody can say so in a job.
+        /// Whether validation rows are used for training; see [`SplitSpec::merge_validation_into_train`]. A job file
+        /// cannot set it.
         #[serde(skip)]
         joined: bool,
-        /// The folds of groups, if there are few; known once the rows have been counted.
+        /// The fold of each group, if there are few groups. Filled in after the rows have been counted.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         groups: GroupFolds,
     },
-    /// By time: what is newest tests.
+    /// Assigns rows by time, with the most recent rows as the test split.
     Time(TimeSplit),
 }
 
 impl Roles {
-    /// Returns the column whose rows of one value are drawn together, in a split and in the folds of an encoder.
+    /// Returns the column whose groups stay together, both in the split and in the cross-fitting folds of an encoder.
     pub fn split_group(&self) -> Option<&str> {
         self.query.as_deref().or(self.group.as_deref())
     }
 }
 
 impl Job {
-    /// Returns the column whose rows of one value stay in one fold. Folds of a split by time are periods instead.
+    /// Returns the column whose groups stay in one fold. Returns `None` for a time-based split, whose folds are
+    /// periods.
     pub fn fold_group(&self) -> Option<&str> {
         self.columns.split_group().filter(|_| !matches!(self.split, Some(Split::Time(_))))
     }
 }
 
 impl Split {
-    /// Whether rows may be given to validation, and no folds take their place.
+    /// Returns whether the split can have validation rows, as opposed to folds or no validation.
     pub fn has_validation(&self) -> bool {
         match self {
             Split::Random { validation, .. } => *validation > 0.0,
@@ -83,7 +85,7 @@ impl Split {
         }
     }
 
-    /// A settled split in which validation rows train as well; test rows stay the same.
+    /// Converts a resolved split so that its validation rows become training rows. The test rows are unchanged.
     #[must_use]
     pub fn joined(mut self) -> Self {
         match &mut self {
@@ -102,13 +104,14 @@ impl Split {
     }
 }
 
-/// What a split takes the same shares of.
+/// The stratification of a random split.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Strata {
-    /// The prepared column; absent: the target.
+    /// The prepared column to stratify by. Defaults to the target.
     pub column: Option<String>,
-    /// Its values, each with the cells of draws at which test, validation and every fold but the last end; known when all rows are.
+    /// For each value of the column, the hash buckets at which the test split, the validation split and every fold but
+    /// the last end. Filled in after the rows have been counted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cuts: Vec<(String, Vec<u32>)>,
 }

@@ -1,66 +1,69 @@
-//! A split by time: what is newest tests, what is just before validates, and the rest trains. It is settled by the times of the rows.
+//! Time-based splits: the most recent rows are the test split, the rows before them are the validation split, and the
+//! rest are for training. The boundaries are resolved from the rows' timestamps.
 
 use serde::{Deserialize, Serialize};
 
 use crate::JobError;
 
 const SECOND_NS: i64 = 1_000_000_000;
-/// Times are known as 64-bit floats, which tell apart no more in this century.
+/// Timestamps are measured as 64-bit floats, whose resolution in this century is 256 ns.
 const STEP_NS: i64 = 256;
 
-/// How rows get their segment by their time. Of rows at one time all have the same.
+/// A split by time. Rows with the same timestamp are always in the same split.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TimeSplit {
-    /// The prepared column; absent: `columns.time`.
+    /// The prepared time column. Defaults to `columns.time`.
     pub column: Option<String>,
-    /// Where test rows begin; absent: there are none.
+    /// Start of the test period, or `None` for no test rows.
     pub test: Option<Since>,
-    /// Where validation rows begin; absent: there are none.
+    /// Start of the validation period, or `None` for no validation rows.
     pub validation: Option<Since>,
-    /// Seconds between two segments whose rows are left out.
+    /// Gap in seconds between consecutive splits. Rows in a gap are excluded.
     pub gap: u64,
-    /// Past stretches, each as long as the test, on which a model of what was before is measured.
+    /// Number of backtesting folds. Each is a past period as long as the test period, and evaluates a model trained on
+    /// the rows before it.
     pub folds: Option<u32>,
-    /// Where segments begin and end, once the times of the rows are known.
+    /// The resolved boundaries. Filled in once the rows' timestamps are known.
     pub bounds: Option<Bounds>,
-    /// Times between equal parts of all rows, known then, too.
+    /// Evenly spaced quantiles of the timestamps. Filled in together with `bounds`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<i64>,
-    /// Whether the column holds dates rather than timestamps, known then, too.
+    /// Whether the column holds dates rather than timestamps. Filled in together with `bounds`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dates: bool,
 }
 
-/// Into how many equal parts rows are cut.
+/// Number of equal-sized parts that the quantiles divide the rows into.
 const PARTS: u32 = 40;
 
-/// Where a segment begins.
+/// The start of a test or validation period.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Since {
-    /// So many seconds before its end.
+    /// This many seconds before the end of the period.
     Ago(u64),
-    /// It holds this share of all rows.
+    /// The time at which the period contains this fraction of all rows.
     Share(f64),
-    /// Nanoseconds since 1970.
+    /// An absolute time, in nanoseconds since the Unix epoch.
     From(i64),
 }
 
-/// Segments by time, nanoseconds since 1970; the ends do not belong to them. Other rows are left out.
+/// The boundaries of a time-based split, in nanoseconds since the Unix epoch. Ends are exclusive. Rows outside all
+/// periods are excluded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bounds {
-    /// Before this rows train.
+    /// End of the training period.
     pub train: i64,
-    /// From and to.
+    /// Start and end of the validation period.
     pub validation: [i64; 2],
-    /// From and to.
+    /// Start and end of the test period.
     pub test: [i64; 2],
 }
 
 impl TimeSplit {
-    /// Shares of rows below the times that [`Self::settle`] wants to know: the oldest, the newest, where test and validation begin, and those
-    /// between equal parts.
+    /// Returns the probabilities of the timestamp quantiles that [`Self::resolve`] needs: the minimum, the maximum, the
+    /// starts of the test and validation periods, and then evenly spaced quantiles.
     pub fn shares(&self) -> Vec<f64> {
         let share = |since: &Option<Since>| match since {
             Some(Since::Share(share)) => *share,
@@ -71,8 +74,8 @@ impl TimeSplit {
         begin.into_iter().chain((1..PARTS).map(|part| f64::from(part) / f64::from(PARTS))).collect()
     }
 
-    /// Times that cut the training rows into so many parts, about equal, as far as their times differ. A row belongs to the part of the last cut that
-    /// is not after it.
+    /// Returns the times that divide the training rows into about `parts` equal parts. Tied timestamps can result in
+    /// fewer. A row belongs to the part that starts at the last cut at or before its time.
     pub fn cuts(&self, parts: u32) -> Vec<i64> {
         let train = self.bounds.map_or(i64::MIN, |bounds| bounds.train);
         let mut inside: Vec<i64> = self.parts.iter().copied().filter(|time| *time < train).collect();
@@ -83,13 +86,13 @@ impl TimeSplit {
         cuts
     }
 
-    /// The split with its bounds; `times` are those of [`Self::shares`].
+    /// Returns the split with its boundaries resolved. `times` are the quantiles at [`Self::quantile_probabilities`].
     ///
     /// # Errors
-    /// A segment has no rows.
+    /// Fails if a split would have no rows.
     pub fn settle(&self, times: &[i64]) -> Result<Self, JobError> {
         let (&[oldest, newest, tested, validated, ref parts @ ..], gap) = (times, ns(self.gap)) else {
-            return Err(JobError::at("split", "the rows have no times"));
+            return Err(JobError::at("split", "the rows have no timestamps"));
         };
         let end = newest.saturating_add(STEP_NS);
         let begins = |since: &Option<Since>, end: i64, share: i64| match since {
@@ -106,24 +109,25 @@ impl TimeSplit {
             [("test", self.test.is_some(), test), ("validation", self.validation.is_some(), validation)]
         {
             if is_asked && from >= to {
-                return Err(self.empty(&format!("split.{name}"), &format!("no row is left for {name}"), [oldest, newest]));
+                return Err(self.empty(&format!("split.{name}"), &format!("no rows are left for {name}"), [oldest, newest]));
             }
         }
         if train <= oldest {
-            return Err(self.empty("split", "no row is left for training", [oldest, newest]));
+            return Err(self.empty("split", "no rows are left for training", [oldest, newest]));
         }
         let settled = Self { bounds: Some(Bounds { train, validation, test }), parts: parts.to_vec(), ..self.clone() };
         match settled.folds {
             Some(_) if settled.past(0).and_then(|fold| fold.bounds).is_none_or(|bounds| bounds.train <= oldest) => {
-                Err(self.empty("split.folds", "no row is left for training before the first fold", [oldest, newest]))
+                Err(self.empty("split.folds", "no rows are left for training before the first fold", [oldest, newest]))
             }
             _ => Ok(settled),
         }
     }
 
-    /// Rounds a bound up to the first day, or for timestamps the first whole second, that is not before it.
+    /// Rounds a bound up to the next day, or for timestamps to the next full second.
     ///
-    /// A duration is counted back from just after the newest row, so a row at the rounded-down time is in the earlier segment.
+    /// A duration is counted back from just after the most recent row, so a row at the rounded-down time is in the
+    /// earlier split.
     pub fn round_up(&self, bound: i64) -> i64 {
         let unit = if self.dates { 86_400 * SECOND_NS } else { SECOND_NS };
         bound.saturating_add((unit - bound.rem_euclid(unit)) % unit)
@@ -131,11 +135,12 @@ impl TimeSplit {
 
     fn empty(&self, path: &str, message: &str, [oldest, newest]: [i64; 2]) -> JobError {
         let (from, to) = (written(oldest), written(newest));
-        JobError::at(path, format!("{message}: rows are from {from} to {to}"))
-            .hint("take a shorter stretch of time, or an earlier date")
+        JobError::at(path, format!("{message}: the data ranges from {from} to {to}"))
+            .hint("use a shorter duration or an earlier date")
     }
 
-    /// The split of a fold, the oldest first: it validates on a past stretch and trains on what was before. `None` before the split is settled.
+    /// Returns the split for a backtesting fold, where fold 0 is the oldest. It validates on a past period and trains
+    /// on the rows before it. Returns `None` until the split is resolved.
     pub fn past(&self, fold: u32) -> Option<Self> {
         let Bounds { train, test, .. } = self.bounds?;
         let (folds, length) = (i64::from(self.folds?), test[1] - test[0]);
@@ -150,7 +155,7 @@ fn ns(seconds: u64) -> i64 {
     i64::try_from(seconds).unwrap_or(i64::MAX).saturating_mul(SECOND_NS)
 }
 
-/// A time for people, to the second.
+/// Formats a time for display, to the second. Midnight is shown as a date.
 pub fn written(ns: i64) -> String {
     let second = ns.div_euclid(SECOND_NS);
     let time = chrono::DateTime::from_timestamp_nanos(second * SECOND_NS);
@@ -178,7 +183,7 @@ mod tests {
             ..Default::default()
         };
         let found = days(&split, 100);
-        // The newest row is the last of its ten days.
+        // The most recent row is at the very end of the ten-day test period.
         assert_eq!(found.test, [90 * DAY + STEP_NS, 100 * DAY + STEP_NS]);
         assert_eq!(found.validation, [84 * DAY + STEP_NS, 89 * DAY + STEP_NS]);
         assert_eq!(found.train, 83 * DAY + STEP_NS);
@@ -208,7 +213,7 @@ mod tests {
         let split = TimeSplit { test: Some(Since::Ago(10 * 86_400)), folds: Some(3), gap: 2 * 86_400, ..Default::default() };
         let split = split.settle(&[0, 100 * DAY, 0, 0]).unwrap();
         let folds: Vec<Bounds> = (0..3).map(|fold| split.past(fold).unwrap().bounds.unwrap()).collect();
-        assert_eq!(folds[2].validation, [78 * DAY + STEP_NS, 88 * DAY + STEP_NS], "up to where training ends");
+        assert_eq!(folds[2].validation, [78 * DAY + STEP_NS, 88 * DAY + STEP_NS], "the last fold ends with the training period");
         assert_eq!((folds[0].train, folds[0].validation), (56 * DAY + STEP_NS, [58 * DAY + STEP_NS, 68 * DAY + STEP_NS]));
     }
 
@@ -224,10 +229,10 @@ mod tests {
     fn segments_without_rows_are_errors_with_the_times_there_are() {
         let refused = |split: TimeSplit| split.settle(&[0, 100 * DAY, 0, 0]).unwrap_err().message;
         let split = TimeSplit { test: Some(Since::Ago(200 * 86_400)), ..Default::default() };
-        assert_eq!(refused(split), "no row is left for training: rows are from 1970-01-01 to 1970-04-11");
+        assert_eq!(refused(split), "no rows are left for training: the data ranges from 1970-01-01 to 1970-04-11");
         let split = TimeSplit { test: Some(Since::From(500 * DAY)), ..Default::default() };
-        assert!(refused(split).starts_with("no row is left for test"));
+        assert!(refused(split).starts_with("no rows are left for test"));
         let split = TimeSplit { test: Some(Since::Ago(30 * 86_400)), folds: Some(4), ..Default::default() };
-        assert!(refused(split).starts_with("no row is left for training before the first fold"));
+        assert!(refused(split).starts_with("no rows are left for training before the first fold"));
     }
 }

@@ -1,4 +1,4 @@
-//! A search as a job says it, and the job that each of its candidates stands for.
+//! Hyperparameter search settings, and the conversion of a candidate into a concrete job.
 
 use std::collections::BTreeMap;
 
@@ -11,62 +11,62 @@ use crate::features::STEPS;
 use crate::features::step::{Takes, Written};
 use crate::{Job, JobError, Split, Train};
 
-/// Most trials of a search.
+/// Maximum number of trials in a search.
 pub const MOST_TRIALS: usize = 2_000;
 
-/// The search for the best learner and settings.
+/// The `tune` section: a search over learners and hyperparameters.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tune {
-    /// How trials are chosen.
+    /// The search method.
     pub search: Method,
-    /// How many at most.
+    /// Maximum number of trials.
     pub trials: usize,
-    /// The metric or measure of one's own that decides.
+    /// The built-in or custom metric to optimize.
     pub metric: String,
-    /// Whether more of it is better.
+    /// Whether higher values are better.
     pub maximize: bool,
-    /// The learners that compete, as the file has them; at least one.
+    /// The candidate learners, as configured in the job file. There is at least one.
     pub learners: Vec<Train>,
-    /// The settings that are searched.
+    /// The search space.
     pub space: Vec<Axis>,
-    /// What the file says of the steps that have such settings, by their ids.
+    /// The parsed arguments of the feature steps that have searched settings, by step ID.
     pub steps: BTreeMap<String, Written>,
-    /// Whether trials stop that are worse than the median after a fold.
+    /// Whether to stop trials that are worse than the median after a fold.
     pub prune: bool,
-    /// Whether the winner trains on the validation rows as well.
+    /// Whether to retrain the best candidate on the training and validation rows.
     pub refit: bool,
-    /// Seconds after which no trial begins.
+    /// Time budget in seconds, after which no new trial starts.
     pub budget_s: Option<u64>,
-    /// Own seed; else the job's.
+    /// Seed for the search. Defaults to the job's seed.
     pub seed: Option<u64>,
-    /// The one candidate that is tried, where a trial of an earlier search is trained again. Nobody writes it in a job file.
+    /// The only candidate to try, when a trial of an earlier search is retrained. A job file cannot set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub only: Option<Candidate>,
 }
 
 impl Tune {
-    /// What it chooses among.
+    /// Returns the search space.
     pub fn space(&self) -> Space<'_> {
         Space { learners: self.learners.len(), axes: &self.space }
     }
 }
 
 impl Job {
-    /// Everything that may be trained.
+    /// Returns all learners that the job may train.
     pub fn learners(&self) -> &[Train] {
         self.tune.as_ref().map_or(self.train.as_slice(), |tune| &tune.learners)
     }
 
-    /// Whether the winner of a search trains on rows that validated the trials.
+    /// Returns whether the best candidate of a search is retrained with the validation rows included.
     pub fn refits(&self) -> bool {
         self.tune.as_ref().is_some_and(|tune| tune.refit) && self.split.as_ref().is_some_and(Split::has_validation)
     }
 
-    /// The job with the learner and the settings of a candidate.
+    /// Returns the job with a candidate's learner and settings applied.
     ///
     /// # Errors
-    /// A setting has no place, or the values do not go together.
+    /// Fails if a setting's path does not exist in the job, or if the combination of values is invalid.
     pub fn of_candidate(&self, candidate: &Candidate) -> Result<Job, JobError> {
         let unknown = |path: &str| JobError::at("tune.space", format!("the job has no `{path}`"));
         let mut train = self.learners().get(candidate.learner).ok_or_else(|| unknown("train"))?.clone();

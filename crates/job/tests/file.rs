@@ -1,5 +1,5 @@
-//! The job file's reader from outside: good files give the job, bad files the expected messages, and
-//! no bytes at all make it panic.
+//! Integration tests of the job file parser: valid files produce the expected job, invalid files produce the expected
+//! messages, and no input causes a panic.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -12,7 +12,8 @@ use sheaf_job::{Details, Explain, ExportFormat, Format, Job, JobError, Param, Ru
 
 const CARD_FRAUD: &str = include_str!("file/card-fraud.yaml");
 const CARD_FRAUD_JSON: &str = include_str!("file/card-fraud.json");
-/// Cases: `=== name`, `--- set a=b` and `--- table a=b` lines, the file, `>>>`, the rendered errors.
+/// Test cases. Each has a `=== name` line, optional `--- set a=b` and `--- table a=b` lines, the job file, `>>>`, and
+/// the rendered errors.
 const BAD: &str = include_str!("file/bad.yaml");
 
 fn overrides() -> Overrides {
@@ -32,7 +33,7 @@ fn errors(text: &str, overrides: &Overrides) -> Vec<Diagnostic> {
     read(&source(text), overrides).map(|file| file.job).unwrap_err()
 }
 
-/// A small job with one more section.
+/// Returns a minimal job file with one additional section.
 fn with(section: &str) -> String {
     format!("version: 1\nname: small\ntables: {{rows: rows.parquet}}\n{section}\n")
 }
@@ -46,7 +47,7 @@ fn a_query_column_is_a_role() {
     let both = errors(&with("columns: {target: grade, query: grade}"), &overrides());
     assert!(both[0].message.contains("`grade` cannot be both target and query"), "{}", both[0].message);
     let other = errors(&with(&ranking.replace("ndcg@10", "auc")), &overrides());
-    assert!(other[0].message.contains("`auc` is not a metric of `gradient_boosting`"), "{}", other[0].message);
+    assert!(other[0].message.contains("metric `auc` does not apply to `gradient_boosting`"), "{}", other[0].message);
 }
 
 #[test]
@@ -127,7 +128,7 @@ fn whether_features_look_ahead_is_checked_where_tables_have_a_time() {
 fn json_is_the_same_grammar() {
     let yaml = good(CARD_FRAUD, &overrides()).job;
     let json = good(CARD_FRAUD_JSON, &overrides()).job;
-    // The block literal ends in a line end, which is trimmed in both.
+    // The YAML block literal ends with a newline, which is trimmed in both formats.
     assert_eq!(yaml, json);
     let text = serde_json::to_string(&yaml).unwrap();
     assert_eq!(serde_json::from_str::<Job>(&text).unwrap(), yaml);
@@ -195,7 +196,7 @@ fn anomalies_need_no_target_and_models_are_exported() {
     let job = good(&text, &overrides()).job;
     assert_eq!((job.columns.target, job.publish.unwrap().export), (None, vec![ExportFormat::Onnx]));
     let refused = |export: &str| errors(&text.replace("export: onnx", export), &overrides())[0].message.clone();
-    assert!(refused("export: [onnx, onnx]").contains("given twice"));
+    assert!(refused("export: [onnx, onnx]").contains("listed twice"));
     assert!(refused("export: [onx]").contains("onx"));
 }
 
@@ -225,15 +226,15 @@ evaluate: {metrics: [roc_auc, logloss], limits: {train.roc_auc: {min: 0.5}}}
     let file = good(text, &overrides());
     let notes: Vec<String> = file.notes.iter().map(|note| format!("{}: {}", note.line, note.message)).collect();
     let expected = [
-        "6: `StandardScaler` is `standardize` here",
-        "7: `n_features` is `size` here",
-        "8: `lightgbm` is `gradient_boosting` here",
-        "8: `n_estimators` is `trees` here",
-        "8: `loss` is `objective` here",
-        "8: `randomState` is `seed` here",
-        "9: `roc_auc` is `auc` here",
-        "9: `logloss` is `log_loss` here",
-        "9: `roc_auc` is `auc` here",
+        "6: `StandardScaler` is treated as `standardize`",
+        "7: `n_features` is treated as `size`",
+        "8: `lightgbm` is treated as `gradient_boosting`",
+        "8: `n_estimators` is treated as `trees`",
+        "8: `loss` is treated as `objective`",
+        "8: `randomState` is treated as `seed`",
+        "9: `roc_auc` is treated as `auc`",
+        "9: `logloss` is treated as `log_loss`",
+        "9: `roc_auc` is treated as `auc`",
     ];
     assert_eq!(notes, expected);
     let ours =
@@ -295,10 +296,10 @@ fn errors_of_the_coordinator_get_their_place() {
     assert_eq!(at("train.params.l2"), (44, 7));
     assert_eq!(at("features[6].hash.output"), (39, 50));
     assert_eq!(at(""), (0, 0));
-    // A place inside a text becomes one in the file, and the path stays the path.
+    // A position inside a string value maps to a location in the file, and the reported path has no position suffix.
     let inside = file.diagnose(&JobError::at("prepare[1:1]", "column `x` not found"));
     assert_eq!((inside.line, inside.path.as_str()), (13, "prepare"));
-    // Also where only the part is known, not the line in its text.
+    // If the position is out of range, the location falls back to the key.
     let beyond = file.diagnose(&JobError::at("prepare[900:1]", "column `x` not found"));
     assert_eq!((beyond.line, beyond.path.as_str()), (12, "prepare"));
     assert_eq!(file.diagnose(&JobError::at("columns.weight", "not found")).line, 15);
@@ -379,7 +380,7 @@ fn the_schema_is_closed_at_every_fixed_map() {
     assert_eq!(schema["properties"]["features"]["items"]["properties"]["hash"]["required"][1], "size");
 }
 
-/// Pieces that a job is made of, and those that YAML stumbles over.
+/// Generates fragments of job files, and tokens that are special in YAML.
 fn piece() -> impl Strategy<Value = String> {
     let fixed = prop::sample::select(vec![
         "version: 1\n",
@@ -519,7 +520,7 @@ fn the_example_of_the_reference_is_read() {
     let page = include_str!("../../../docs/reference/job-file.md");
     let block = page.split("```yaml\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     assert_eq!(good(block, &overrides()).job.features.len(), 5);
-    // The other blocks are whole jobs, or sections of one.
+    // The other blocks are either complete jobs or single sections.
     for block in page.split("```yaml\n").skip(2).filter_map(|rest| rest.split("```").next()) {
         let head = "version: 1\nname: small\nparams: {as_of: 2026-10-01}\n";
         let train = if block.starts_with("predict") { "train: {algorithm: linear_regression, target: y}\n" } else { "" };
@@ -556,7 +557,7 @@ history:
     }
 }
 
-/// A small job that trains, with these roles beside its target.
+/// Returns a minimal training job with the given split and additional column roles.
 fn with_split(roles: &str, split: &str) -> String {
     with(&format!("columns: {{target: y, {roles}}}\nsplit: {split}\ntrain: {{algorithm: linear_regression}}"))
 }
@@ -568,8 +569,8 @@ fn a_drawn_split_beside_a_time_gets_a_note() {
         [("time: at", 1), ("time: at, key: id", 1), ("time: at, group: shop", 1), ("time: at, key: [shop, at]", 2)]
     {
         let found = notes(columns, "{by: random, test: 0.2}");
-        assert!(found.len() == count && found[0].message.contains("trains on rows of a later `at`"), "{columns}: {found:?}");
-        assert!(count == 1 || found[1].message.contains("rows of one `shop` at other times stand on both sides"), "{found:?}");
+        assert!(found.len() == count && found[0].message.contains("trains on rows with a later `at`"), "{columns}: {found:?}");
+        assert!(count == 1 || found[1].message.contains("rows of the same `shop` at different times"), "{found:?}");
         assert!(notes(columns, "{by: time, test: 0.2}").is_empty(), "{columns}");
     }
     assert!(notes("key: id", "{by: random, test: 0.2}").is_empty());
@@ -579,5 +580,5 @@ fn a_drawn_split_beside_a_time_gets_a_note() {
 fn folds_of_a_split_by_column_take_the_place_of_validation() {
     assert_eq!(good(&with_split("key: id", "{column: part, folds: 3}"), &overrides()).job.folds(), Some(3));
     let refused = errors(&with_split("key: id", "{column: part, folds: 3, validation: dev}"), &overrides());
-    assert_eq!(refused[0].message, "folds take the place of validation rows");
+    assert_eq!(refused[0].message, "`folds` and `validation` cannot be used together");
 }

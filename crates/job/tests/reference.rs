@@ -1,4 +1,5 @@
-//! docs/reference/parameters.md is what the tables say. `SHEAF_BLESS=1 cargo test -p sheaf-job reference::` regenerates it.
+//! Checks that docs/reference/parameters.md matches the generated reference. `SHEAF_BLESS=1 cargo test -p sheaf-job
+//! reference::` regenerates it.
 
 #[test]
 fn the_page_is_what_the_tables_say() {
@@ -11,6 +12,6 @@ fn the_page_is_what_the_tables_say() {
     let differs = there.lines().zip(page.lines()).position(|(a, b)| a != b);
     assert!(
         there == page,
-        "docs/reference/parameters.md differs from the tables (line {differs:?}): write it anew with SHEAF_BLESS=1"
+        "docs/reference/parameters.md is out of date (line {differs:?}): regenerate it with SHEAF_BLESS=1"
     );
 }

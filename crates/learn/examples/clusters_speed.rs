@@ -1,6 +1,8 @@
-//! Times k-means and logistic regression of many classes, all shards on one thread: `cargo run --release -p sheaf-learn --features tools --example
-//! clusters_speed [ROWS [COLUMNS [FILE]]]`. Figures are wall time of the fits, of k-means the means over eight seeds; FILE gets the rows as f32, row after
-//! row with the class last, for `bench/clusters/peer_sklearn.py`.
+//! Benchmark of k-means and multiclass logistic regression, with all shards on one thread.
+//!
+//! Run `cargo run --release -p sheaf-learn --features tools --example clusters_speed [ROWS [COLUMNS [FILE]]]`. It
+//! reports the wall time of each fit; the k-means results are averaged over eight seeds. If FILE is given, the rows are
+//! written to it as row-major f32 values with the class last, for `bench/clusters/peer_sklearn.py`.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock and writes a file")]
 
@@ -15,7 +17,7 @@ const SHARD: usize = 65_536;
 const SEEDS: u64 = 8;
 const CLASSES: usize = 6;
 
-/// A fixed number in [−1, 1).
+/// Returns a deterministic pseudorandom number in [−1, 1).
 fn number(i: usize, j: usize) -> f64 {
     let mut x = (i as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (j as u64 + 1).wrapping_mul(0xd1b5_4a32_d192_ed03);
     x ^= x >> 31;
@@ -24,7 +26,7 @@ fn number(i: usize, j: usize) -> f64 {
     (x >> 11) as f64 / 4_503_599_627_370_496.0 - 1.0
 }
 
-/// Around one of thirty places, with noise that makes them meet.
+/// Returns a feature value near one of 30 cluster centers, with enough noise that the clusters overlap.
 fn value(row: usize, column: usize) -> f32 {
     let place = (number(row, 1000) * 15.0 + 15.0) as usize;
     let noise: f64 = (0..3).map(|k| number(row, 2000 + 3 * column + k)).sum();
@@ -50,7 +52,7 @@ fn shard(index: usize, (rows, columns): (usize, usize)) -> EncodedShard {
     }
 }
 
-/// Seconds, steps and loss of a fit.
+/// Fits a learner and returns the elapsed seconds, the number of iterations and the loss.
 fn time(name: &str, params: Value, schema: &Schema, shards: &[EncodedShard]) -> Result<[f64; 3], Box<dyn std::error::Error>> {
     let spec = ProgramSpec { name: name.into(), params, schema: schema.clone() };
     let (program, start) = (spec.build()?, Instant::now());

@@ -1,4 +1,6 @@
-//! Products of f32 matrices: `cargo run --release -p sheaf-learn --features tools --example gemm_speed`. GFLOP/s of one thread by level.
+//! Benchmark of f32 matrix multiplication (GEMM): single-threaded GFLOP/s for each SIMD instruction set.
+//!
+//! Run `cargo run --release -p sheaf-learn --features tools --example gemm_speed`.
 #![expect(clippy::disallowed_methods, reason = "it measures time")]
 
 use std::time::Instant;

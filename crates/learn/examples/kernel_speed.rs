@@ -1,7 +1,9 @@
-//! Times the kernels at every level of this machine: `cargo run --release -p sheaf-learn --features tools --example
-//! kernel_speed [COLUMNS [ROWS [LEVEL]]]`. Auto-vectorisation is brittle; a figure that doubles wants a look
-//! at the loop. Beside them a peer reads and sums the same columns and nothing else: what the memory gives
-//! this minute. With 4096 rows a shard the data stay in the cache, and no kernel waits for the memory.
+//! Benchmark of the linear-model kernels for each SIMD instruction set that this machine supports.
+//!
+//! Run `cargo run --release -p sheaf-learn --features tools --example kernel_speed [COLUMNS [ROWS [LEVEL]]]`.
+//! Auto-vectorization is brittle, so if a timing doubles, inspect the loop. A baseline that only reads and sums the
+//! same columns shows the memory bandwidth that is currently available. With 4096 rows per shard the data stays in the
+//! CPU cache, and no kernel waits for memory.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
@@ -14,7 +16,7 @@ use sheaf_learn::kernels::{Affine, Design, LANES, Level, Linear, Loss, Rows, Ter
 use sheaf_learn::kernels::{gradient, margins, second_order, survey};
 use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
 
-/// Rows of all shards.
+/// The total number of rows across all shards.
 const ROWS: usize = 1 << 20;
 const REPEATS: usize = 15;
 
@@ -28,7 +30,7 @@ fn main() -> Result<(), LearnError> {
     let value = |i: usize, j: usize| ((i * 7_919 + j * 104_729) % 1_000) as f32 * 0.002 - 1.0;
     let column = |j: usize| Column::F32((0..rows).map(|i| value(i, j)).collect());
     let shard = |_| EncodedShard { rows, columns: (0..width).map(column).collect(), ..Default::default() };
-    // Few rows: one shard again and again.
+    // With small shards, process a single shard repeatedly so that it stays in the cache.
     let shards: Vec<EncodedShard> = (0..if rows < 65_536 { 1 } else { ROWS / rows }).map(shard).collect();
     let passes = ROWS / rows / shards.len();
     let target: Vec<f64> = (0..rows).map(|i| f64::from(i % 3 == 0)).collect();
@@ -39,7 +41,7 @@ fn main() -> Result<(), LearnError> {
 
     let total = passes * shards.len() * rows;
     println!("{:.2} million rows, {width} f32 columns, best of {REPEATS} per shard, one thread, ms", total as f64 / 1e6);
-    // Of f32 read, once per pass.
+    // The f32 data that one pass reads.
     let gigabytes = (total * width * 4) as f64 / 1e9;
     for level in levels {
         let mut out = vec![0.0; rows];
@@ -64,7 +66,7 @@ fn main() -> Result<(), LearnError> {
     Ok(())
 }
 
-/// The peer: a sum of every f32 column.
+/// The memory bandwidth baseline: sums every f32 column.
 struct Read<'d, 'a>(&'d Design<'a>);
 
 impl Kernel for Read<'_, '_> {
@@ -89,7 +91,8 @@ impl Kernel for Read<'_, '_> {
     }
 }
 
-/// Milliseconds over all designs: of each the best of all passes, so that other work on the machine shows little.
+/// Returns the total time over all design matrices in milliseconds. Each contributes its fastest run, to reduce noise
+/// from other processes.
 fn best(designs: &[Design<'_>], mut each: impl FnMut(&Design<'_>) -> f64) -> f64 {
     let mut fastest = vec![f64::INFINITY; designs.len()];
     for _ in 0..REPEATS {

@@ -1,5 +1,7 @@
-//! Times the elementary functions beside the standard library's: `cargo run --release -p sheaf-learn --features tools --example
-//! math_speed`. Nanoseconds a value, best of several passes over an array, one thread.
+//! Benchmark of the elementary functions against those of the standard library.
+//!
+//! Run `cargo run --release -p sheaf-learn --features tools --example math_speed`. It reports nanoseconds per value,
+//! for the fastest of several single-threaded passes over an array.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock and calls what it compares with")]
 
@@ -40,10 +42,10 @@ fn main() {
         ("log 7", 0.0, 1e6, |x| math::log(7.0, x), |x| x.log(7.0)),
         ("sqrt", 0.0, 1e6, f64::sqrt, f64::sqrt),
     ];
-    println!("ns a value    ours     std");
+    println!("ns/value      ours     std");
     for (name, low, high, ours, std) in cases {
         let step = (high - low) / VALUES as f64;
-        // A stride that is no neighbour's, so that branches see what they see in data.
+        // Visit the range with a large stride, so that branches are as hard to predict as in real data.
         let values: Vec<f64> = (0..VALUES).map(|i| low + ((i * 7_919) % VALUES) as f64 * step + step * 0.37).collect();
         println!("{name:11} {:6.1}  {:6.1}", best(&values, ours), best(&values, std));
     }

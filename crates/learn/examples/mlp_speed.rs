@@ -1,5 +1,7 @@
-//! Times a neural network, 28-256-256-1 with batches of 4096 rows, on one thread: `cargo run --release -p sheaf-learn --features tools --example mlp_speed
-//! [ROWS [EPOCHS]]`. `bench/mlp/peer_torch.py` does the same in PyTorch.
+//! Benchmark of neural network training: a 28-256-256-1 network with batches of 4096 rows, on one thread.
+//!
+//! Run `cargo run --release -p sheaf-learn --features tools --example mlp_speed [ROWS [EPOCHS]]`.
+//! `bench/mlp/peer_torch.py` is the PyTorch equivalent.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
@@ -29,6 +31,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let start = Instant::now();
     let fitted = run(program.as_ref(), &[shard])?;
     let seconds = start.elapsed().as_secs_f64();
-    println!("{:.0} rows a second, loss {}", (rows * epochs) as f64 / seconds, fitted["loss"]);
+    println!("{:.0} rows per second, loss {}", (rows * epochs) as f64 / seconds, fitted["loss"]);
     Ok(())
 }

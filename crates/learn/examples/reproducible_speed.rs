@@ -1,6 +1,8 @@
-//! Times exact sums beside plain ones: `cargo run --release -p sheaf-learn --features tools --example reproducible_speed`. Nanoseconds a
-//! row, best of several passes, one thread. The plain ones are what a query engine does: a sum in lanes, Welford's
-//! variance, sums of products for a correlation, and one number per group.
+//! Benchmark of exact (reproducible) aggregates against ordinary floating-point aggregates.
+//!
+//! Run `cargo run --release -p sheaf-learn --features tools --example reproducible_speed`. It reports nanoseconds per
+//! row, for the fastest of several single-threaded passes. The baselines are what a query engine normally uses: a SIMD
+//! sum, Welford's variance, sums of products for correlation, and one accumulator per group.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 
@@ -23,7 +25,7 @@ fn main() {
     let y: Vec<f64> = x.iter().map(|x| 2.0 * x + draw() * 10.0).collect();
     let prices: Vec<f64> = (0..ROWS).map(|_| (draw() * 100_000.0).round() / 100.0).collect();
     let spread: Vec<f64> = (0..ROWS).map(|_| draw() / (draw() * 1e-3 + 1e-9)).collect();
-    println!("ns a row              exact   plain");
+    println!("ns/row                exact   plain");
     for level in Level::available() {
         println!("sum of {:14} {:6.2}  {:6.2}", level.name(), column_sum(level, &x), best(|| lanes(&x)));
     }
@@ -124,7 +126,7 @@ fn welfords(group: &[usize], groups: usize, x: &[f64]) -> Vec<f64> {
     squares
 }
 
-/// What a result costs, and what the state of a group costs on the wire.
+/// Measures the cost of evaluating a final result, and of serializing and merging the state of one group.
 fn evaluation(x: &[f64], y: &[f64]) {
     let (mut total, mut spread, mut fit) = (Total::default(), Spread::default(), Fit::default());
     for i in 0..1000 {
@@ -133,7 +135,7 @@ fn evaluation(x: &[f64], y: &[f64]) {
         fit.add([y[i], x[i]]);
     }
     let each = |time: f64| time * ROWS as f64;
-    println!("ns a result: sum {:.0}, mean {:.0}", each(best(|| total.sum())), each(best(|| total.mean())));
+    println!("ns per result: sum {:.0}, mean {:.0}", each(best(|| total.sum())), each(best(|| total.mean())));
     println!("  variance {:.0}, correlation {:.0}", each(best(|| spread.variance(true))), each(best(|| fit.correlation())));
     let (mut bytes, mut others) = (Vec::new(), Vec::new());
     total.write(&mut bytes);

@@ -1,8 +1,10 @@
-//! Times boosted trees on one thread: `cargo run --release -p sheaf-learn --features tools --example trees_speed [ROWS [COLUMNS
-//! [TREES [DEPTH]]]] [--leaves LEAVES] [--categories CATEGORIES] [--write FILE]`. First the kernels, then a whole fit step
-//! by step. Figures are CPU time of the thread, so that other work on the machine shows less. With `--leaves` trees grow
-//! leaf-wise; with `--categories` every column has so many of them. `--write` writes the rows as f32, row after row with
-//! the target last, for a peer to read.
+//! Benchmark of gradient boosted trees on one thread: first the kernels, then each step of a full fit.
+//!
+//! Run `cargo run --release -p sheaf-learn --features tools --example trees_speed [ROWS [COLUMNS [TREES [DEPTH]]]]
+//! [--leaves LEAVES] [--categories CATEGORIES] [--write FILE]`. Timings are thread CPU time, which other processes
+//! affect less than wall time. `--leaves` selects leaf-wise growth. `--categories` makes every column categorical with
+//! that many categories. `--write` saves the rows as row-major f32 values with the target last, for comparison with
+//! other libraries.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock and writes a file")]
 
@@ -30,7 +32,7 @@ use sheaf_learn::trees::split::{self, Node, Scale, Whole};
 
 const SHARD: usize = 65_536;
 
-/// CPU time of this thread in nanoseconds; wall time where the system does not tell.
+/// Returns the CPU time of this thread in nanoseconds. Other operating systems fall back to wall time.
 #[cfg(target_os = "linux")]
 fn now(_: Instant) -> f64 {
     unsafe extern "C" {
@@ -40,17 +42,17 @@ fn now(_: Instant) -> f64 {
     let mut time = [0; 2];
     // SAFETY: a `timespec` is two 64-bit integers here, and the pointer is to one.
     let answer = unsafe { clock_gettime(THREAD_CPU_TIME, &raw mut time) };
-    assert_eq!(answer, 0, "the system tells a thread's time");
+    assert_eq!(answer, 0, "clock_gettime failed");
     time[0] as f64 * 1e9 + time[1] as f64
 }
 
-/// Wall time in nanoseconds.
+/// Returns the elapsed wall time in nanoseconds.
 #[cfg(not(target_os = "linux"))]
 fn now(start: Instant) -> f64 {
     start.elapsed().as_secs_f64() * 1e9
 }
 
-/// A fixed number in [−1, 1).
+/// Returns a deterministic pseudorandom number in [−1, 1).
 fn number(i: usize, j: usize) -> f64 {
     let mut x = (i as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (j as u64 + 1).wrapping_mul(0xd1b5_4a32_d192_ed03);
     x ^= x >> 31;
@@ -59,25 +61,25 @@ fn number(i: usize, j: usize) -> f64 {
     (x >> 11) as f64 / 4_503_599_627_370_496.0 - 1.0
 }
 
-/// About normal.
+/// Returns an approximately standard normal number.
 fn normal(i: usize, j: usize) -> f64 {
     (0..4).map(|k| number(i, 1_000 * (k + 1) + j)).sum::<f64>() * 0.866
 }
 
-/// What is fitted.
+/// The size of the dataset and of the model.
 #[derive(Clone, Copy)]
 struct Shape {
     rows: usize,
     columns: usize,
     trees: usize,
     depth: usize,
-    /// Of trees that grow leaf-wise.
+    /// The number of leaves, for leaf-wise growth.
     leaves: Option<usize>,
-    /// Of every column.
+    /// The number of categories in every column; `None` means numeric columns.
     categories: Option<usize>,
 }
 
-/// A category, rare ones with high numbers; what it is worth is a hash of it.
+/// Returns a category index; higher indices are rarer. A category's effect on the target is a hash of its index.
 fn category(i: usize, j: usize, categories: usize) -> u32 {
     let x = number(i, j) * 0.5 + 0.5;
     ((x * x * categories as f64) as u32).min(categories as u32 - 1)
@@ -150,7 +152,7 @@ fn write(path: &str, shards: &[EncodedShard]) -> std::io::Result<()> {
     out.flush()
 }
 
-/// The best of some runs, in nanoseconds.
+/// Returns the fastest of 20 runs, in nanoseconds.
 fn best(mut run: impl FnMut()) -> f64 {
     let start = Instant::now();
     let mut out = f64::INFINITY;
@@ -196,21 +198,21 @@ fn kernels(shard: &EncodedShard, columns: usize) -> Result<(), LearnError> {
     let mut words = vec![0; rows];
     let rounded = best(|| round(level, &out, Scale { gradient: 1.0, hessian: 0.25, dispersion: 1.0 }, 7, &mut words));
     let per = |time: f64, count: usize| time / count as f64;
-    println!("{} rows × {columns}, one thread, {}", rows, level.name());
+    println!("{} rows x {columns} columns, one thread, {}", rows, level.name());
     println!("binning    {:6.2} ns per cell", per(bin, rows * columns));
     println!(
-        "histogram  {:6.3} ns per cell of all rows, {:.3} of a third",
+        "histogram  {:6.3} ns per cell for all rows, {:.3} for a third of the rows",
         per(whole, rows * columns),
         per(part, some.len() * columns)
     );
     println!("partition  {:6.2} ns per row", per(cut, rows));
     println!("gradients  {:6.2} ns per row, rounding {:.2}", per(slope, rows), per(rounded, rows));
     let [many, few] = splits(level, &bins, &binned, &pairs);
-    println!("splits     {few:6.2} ns per cell, {many:.2} of a node of many rows");
+    println!("splits     {few:6.2} ns per cell for a small node, {many:.2} for a large node");
     Ok(())
 }
 
-/// Splits of a node with all rows and of one with a twentieth, in nanoseconds a cell.
+/// Times the split search for a node with all rows and for a node with 5% of them, in nanoseconds per histogram cell.
 fn splits(level: Level, bins: &Bins, binned: &Binned, pairs: &[u64]) -> [f64; 2] {
     let columns = binned.features();
     let params = json!({"objective": "binary"});
@@ -252,7 +254,7 @@ fn schema_of(columns: usize, kind: &FeatureKind) -> Schema {
     Schema { features, classes: Vec::new() }
 }
 
-/// A fit as `program::run` does it, with the time of every step of a tree: the least of all trees.
+/// Fits a model as `program::run` does, and prints the time of each step of a tree, taking the minimum over all trees.
 fn fit(shards: &[EncodedShard], shape: Shape) -> Result<(), Box<dyn std::error::Error>> {
     let Shape { rows, columns, trees, .. } = shape;
     let mut params = json!({"objective": "binary", "trees": trees, "min_samples_leaf": 20, "learning_rate": 0.1});
@@ -277,7 +279,7 @@ fn fit(shards: &[EncodedShard], shape: Shape) -> Result<(), Box<dyn std::error::
         }
         drop(step);
         let work = now(start) - begun;
-        // What is sent is made and read as between processes.
+        // Serialize and deserialize the partial result, as if it were sent to another process.
         let sent = now(start);
         let bytes = total.map(Partial::into_bytes);
         let total = bytes.as_deref().map(|bytes| program.read(bytes)).transpose()?;
@@ -306,7 +308,7 @@ fn fit(shards: &[EncodedShard], shape: Shape) -> Result<(), Box<dyn std::error::
     Ok(())
 }
 
-/// Rows whose contributions are timed.
+/// The number of rows for which SHAP contributions are timed.
 const EXPLAINED: usize = 16_384;
 
 fn explain(model: &Model, schema: &Schema, shard: &EncodedShard) {
@@ -324,12 +326,12 @@ fn explain(model: &Model, schema: &Schema, shard: &EncodedShard) {
     }
 }
 
-/// What a step cost, in nanoseconds.
+/// The cost of one step. Times are in nanoseconds.
 struct Step {
-    /// Chapters: 0 before the bins, then the number of the tree from 1 on.
+    /// The number of broadcast variables: 0 before the bins exist, then the 1-based number of the tree.
     tree: usize,
     work: f64,
-    /// Partials to bytes and back.
+    /// The time to serialize and deserialize the partial result.
     sent: f64,
     decide: f64,
     bytes: usize,
@@ -351,7 +353,7 @@ fn tell(steps: &[Step], rows: usize, columns: usize, trees: usize) {
     let mean: f64 =
         whole.iter().flat_map(|&t| of(t)).map(|s| s.work + s.sent + s.decide).sum::<f64>() / 1e6 / whole.len().max(1) as f64;
     println!(
-        "{rows} rows × {columns}, {trees} trees: CPU ms per tree {:.1} (workers {:.1}, partials to bytes and back {sent:.1}, coordinator {decide:.1}), mean {mean:.1}",
+        "{rows} rows x {columns} columns, {trees} trees: CPU ms per tree {:.1} (workers {:.1}, serialization {sent:.1}, coordinator {decide:.1}), mean {mean:.1}",
         work.iter().sum::<f64>() + sent + decide,
         work.iter().sum::<f64>(),
     );
@@ -359,7 +361,7 @@ fn tell(steps: &[Step], rows: usize, columns: usize, trees: usize) {
     println!("workers by step (gradients, levels, leaves): {}", steps.join(" "));
     let bytes: usize = of(trees).map(|s| s.bytes).sum();
     println!(
-        "survey and sample {:.0} ms, binning {:.0} ms; partials of a tree {:.2} MB",
+        "statistics and sampling {:.0} ms, binning {:.0} ms; partials of a tree {:.2} MB",
         before / 1e6,
         binning / 1e6,
         bytes as f64 / 1e6

@@ -1,8 +1,10 @@
-//! Fits a small table in one process: `cargo run --release -p sheaf-learn --features tools --example trees_table -- FILE`. The file's first
-//! line is JSON: `algorithm`, `params`, `train` (how many of the rows are trained on, the first ones), `columns` (each a
-//! list of categories, or null where it is of numbers) and `classes`. A line a row follows: what the columns hold, numbers
-//! or places in their lists (`nan`: missing), and the target. Out come the predictions of the other rows, a line each;
-//! warnings and the CPU time of the fit go to stderr.
+//! Fits a learner on a small table in one process, for comparison with other libraries.
+//!
+//! Run `cargo run --release -p sheaf-learn --features tools --example trees_table -- FILE`. The first line of the file
+//! is a JSON object with `algorithm`, `params`, `train` (the number of leading rows to train on), `columns` (for each
+//! column a list of categories, or null if it is numeric) and `classes`. Each further line is a row: the numbers or
+//! category indices (`nan` if missing), then the target. Predictions for the remaining rows go to stdout, one line per
+//! row. Warnings and the training time go to stderr.
 
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock and a file")]
 
@@ -34,9 +36,9 @@ fn column(values: Vec<f64>, is_numeric: bool) -> Column {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let path = std::env::args().nth(1).ok_or("name a file")?;
+    let path = std::env::args().nth(1).ok_or("missing argument: FILE")?;
     let text = std::fs::read_to_string(path)?;
-    let (head, lines) = text.split_once('\n').ok_or("a line of JSON comes first")?;
+    let (head, lines) = text.split_once('\n').ok_or("the first line of the file must be a JSON header")?;
     let head: Head = serde_json::from_str(head)?;
     let mut values = vec![Vec::new(); head.columns.len() + 1];
     for line in lines.lines() {

@@ -1,5 +1,7 @@
-//! The one abstraction for everything that reads shards in steps: learning, statistics, metrics.
-//! A step is: message to workers, a partial per shard, partials merged along the fixed tree, update.
+//! The distributed algorithm abstraction (iterative map-reduce), shared by learners, statistics and metrics.
+//!
+//! In each step, the coordinator sends a step input to the workers, and they compute one partial (partial result) per
+//! shard. The partials are merged along the fixed reduction tree, and the coordinator updates its state from the total.
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -7,21 +9,24 @@ use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::shard::EncodedShard;
 use crate::spill::{SectionReader, StateSection};
 
-/// What can cross a process boundary. Encoded with postcard: deterministic, floats by their bits.
+/// A value that can be sent between processes. It is encoded with postcard, which is deterministic and preserves the
+/// bits of floats.
 pub trait Wire: Serialize + DeserializeOwned + Send + Sync + 'static {}
 impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Wire for T {}
 
-/// Two neighbours in the reduction tree become one. `self` is the left one. Must be deterministic; need
-/// not be commutative or associative, since the tree is fixed.
+/// A partial result that can be merged with its neighbor in the reduction tree.
+///
+/// Merging must be deterministic. It need not be commutative or associative, because the shape of the tree is fixed.
 pub trait Merge {
-    /// Takes in the right neighbour.
+    /// Merges the right neighbor into `self`, which is the left one.
     fn merge(&mut self, right: Self);
 
-    /// Called when nothing more is taken in, before it is sent: the same value, in the form that is sent.
+    /// Converts the value to the form in which it is sent, without changing its meaning. It is called after the last
+    /// local merge.
     fn settle(&mut self) {}
 }
 
-/// Adds a partial to a total, which may not be there yet.
+/// Merges a partial into a total, or initializes the total with it.
 pub(crate) fn merge_into<P: Merge>(total: &mut Option<P>, partial: P) {
     match total {
         Some(total) => total.merge(partial),
@@ -29,14 +34,14 @@ pub(crate) fn merge_into<P: Merge>(total: &mut Option<P>, partial: P) {
     }
 }
 
-/// Of several faults the least, so that the order in which they meet cannot show.
+/// Keeps the lexicographically smaller of two error messages, so that the result does not depend on merge order.
 pub(crate) fn keep_least(fault: &mut String, other: String) {
     if other < *fault {
         *fault = other;
     }
 }
 
-/// What an update decided.
+/// The outcome of updating an algorithm's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
     /// Another step is needed.
@@ -45,26 +50,26 @@ pub enum Progress {
     Done,
 }
 
-/// Why learning cannot go on. All are the input's fault: retrying does not help.
+/// An error that stops an algorithm. All variants are caused by the input, so retrying does not help.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum LearnError {
-    /// A parameter is unknown, of the wrong type or out of its range.
+    /// A parameter is unknown, has the wrong type or is out of range.
     #[error("{name}: {message}{}", .hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default())]
     Param {
         /// Parameter name.
         name: String,
-        /// What is wrong and what is allowed.
+        /// The problem and the allowed values.
         message: String,
-        /// What to do about it.
+        /// A suggested fix.
         hint: Option<String>,
     },
-    /// The data cannot be learnt from (one class, no rows, missing values …).
+    /// The data is unsuitable, for example because it has one class, no rows or missing values.
     #[error("{0}")]
     Data(String),
-    /// Bytes that are not what this program writes.
+    /// An encoded value could not be decoded.
     #[error("malformed {what}: {source}")]
     Malformed {
-        /// state, message, partial …
+        /// The kind of value, such as `state`, `message` or `partial`.
         what: &'static str,
         /// The decoder's error.
         source: postcard::Error,
@@ -72,12 +77,12 @@ pub enum LearnError {
 }
 
 impl LearnError {
-    /// A parameter that is wrong.
+    /// Creates an error for an invalid parameter.
     pub fn param(name: impl Into<String>, message: impl Into<String>) -> Self {
         Self::Param { name: name.into(), message: message.into(), hint: None }
     }
 
-    /// The same with what to do about it, where it is a parameter's.
+    /// Adds a suggested fix to a parameter error. Other errors are returned unchanged.
     #[must_use]
     pub fn hint(mut self, words: impl Into<String>) -> Self {
         if let Self::Param { hint, .. } = &mut self {
@@ -87,7 +92,7 @@ impl LearnError {
     }
 }
 
-/// A scalar that shows how a run goes.
+/// A scalar that tracks the progress of a run.
 #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Report {
     /// Name, such as `loss`.
@@ -96,36 +101,38 @@ pub struct Report {
     pub value: f64,
 }
 
-/// How the partials of a step become their total.
+/// The strategy for merging the partials of a step into their total.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exchange {
-    /// Along the fixed tree over shard indices: right for floats, whose sums depend on their order.
+    /// Merge along the fixed reduction tree over shard indices. Floats need this, because their sum depends on the
+    /// order.
     Tree,
-    /// Partials are integers: any order and grouping gives the same total, so a worker adds many shards into one.
+    /// Merge in any order. The partials are integers, so a worker can accumulate many shards into one partial.
     Sum,
 }
 
-/// Learning, a statistic or a metric as steps over shards.
+/// A learner, statistic or metric, expressed as a sequence of map-reduce steps over shards.
 pub trait Algorithm: Send + Sync + 'static {
-    /// Everything needed to go on from a checkpoint; encoded, it is one. Only the coordinator holds it. A field that
-    /// is skipped when it is encoded must be re-makeable: going on from a decoded state ends with the same bits.
+    /// The coordinator's state; its encoded form is a checkpoint. A field that is skipped during serialization must be
+    /// recomputable, so that resuming from a checkpoint gives a bit-for-bit identical result.
     type State: Wire;
-    /// What workers need to know for one step besides the chapters; a function of the state. Small: it is sent to
-    /// every worker in every step.
+    /// The input of one step, apart from the broadcast variables. It is a function of the state, and should be small,
+    /// because every worker receives it in every step.
     type Message: Wire;
-    /// What stays as it is once it is made (bin edges, a finished tree): sent once to each worker, which keeps it
-    /// decoded. `()` where there is none.
+    /// A broadcast variable: an immutable value, such as bin edges or a finished tree. It is sent once to each worker,
+    /// which caches it in decoded form. Use `()` if there are none.
     type Chapter: Wire;
-    /// What a worker keeps per shard between steps: a cache, never the truth. `Default` is "from empty".
+    /// The state that a worker keeps for each shard between steps. It is only a cache, and can be rebuilt from
+    /// `Default`.
     type Local: Default + Send + 'static;
-    /// What a shard contributes.
+    /// The partial result of one or more shards.
     type Partial: Merge + Wire;
-    /// What is left at the end (a model, a profile, a metric).
+    /// The final result, such as a model, a data profile or a metric.
     type Output: Serialize + DeserializeOwned;
 
-    /// The state before the first step.
+    /// Returns the state before the first step.
     fn start(&self) -> Result<Self::State, LearnError>;
-    /// How partials become a total.
+    /// Returns the strategy for merging partials.
     fn exchange(&self) -> Exchange {
         Exchange::Tree
     }
@@ -134,42 +141,44 @@ pub trait Algorithm: Send + Sync + 'static {
     fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
         None
     }
-    /// What this step broadcasts.
+    /// Returns the input that is sent to the workers for the next step.
     fn message(&self, state: &Self::State) -> Self::Message;
-    /// Returns the shards that can have a partial for an encoded message, in ascending order; `None` means all of them.
-    /// Workers skip the others, so a step over a few shards costs the same on any amount of data. The message is encoded so
-    /// that an implementation can decode only its beginning. Only [`Exchange::Tree`] uses this.
+    /// Returns the shards that can have a partial for an encoded step input, in ascending order; `None` means all of
+    /// them. Workers skip the others, so a step over a few shards costs the same on any amount of data. The input is
+    /// encoded so that an implementation can decode only its beginning. Only [`MergeStrategy::Tree`] uses this.
     fn active_shards(&self, _message: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
         Ok(None)
     }
-    /// A chapter by its number. The chapters of a state are those from 0 to the first `None`; one that is there
-    /// never changes, in no later state.
+    /// Returns a broadcast variable by index. The variables of a state are those from 0 up to the first `None`. Once a
+    /// variable exists, it must be the same in every later state.
     fn chapter(&self, _state: &Self::State, _index: usize) -> Option<Self::Chapter> {
         None
     }
-    /// Brings `local` to the version of the message and its chapters (those of the state that the message is of):
-    /// idempotent, and possible from empty, from an older version and from a newer one, for a coordinator that
-    /// goes on from a checkpoint sends messages that are older than what workers keep.
+    /// Brings the shard state `local` up to date with a step input and its broadcast variables.
+    ///
+    /// This must be idempotent, and must work from an empty, an older or a newer shard state. The last case occurs when
+    /// a coordinator resumes from a checkpoint and repeats steps that the workers have already run.
     fn advance(&self, _message: &Self::Message, _chapters: &[Self::Chapter], _shard: &EncodedShard, _local: &mut Self::Local) {}
-    /// Whether `advance` and `partial` read the shard's columns. False: what is in `local` stands for them, and the
-    /// shard may come without.
+    /// Returns whether `advance_shard_state` and `partial` read the shard's columns. If not, the shard state replaces
+    /// them, and the shard may be passed without its columns.
     fn reads_columns(&self, _message: &Self::Message, _local: &Self::Local) -> bool {
         true
     }
-    /// Bytes that a local holds on the heap, about.
+    /// Returns the approximate heap size of a shard state.
     fn local_bytes(&self, _local: &Self::Local) -> usize {
         0
     }
-    /// Returns the sections in which a worker spills a local that does not fit in memory. With `None`, the worker drops
-    /// the local instead and `advance` recomputes it.
+    /// Returns the sections in which a worker spills a shard state that does not fit in memory. With `None`, the worker
+    /// drops the state instead and `advance_shard_state` recomputes it.
     fn save_local<'l>(&self, _local: &'l Self::Local) -> Option<Vec<StateSection<'l>>> {
         None
     }
-    /// Restores a local from the sections of [`Algorithm::save_local`].
+    /// Restores a shard state from the sections of [`DistributedAlgorithm::save_shard_state`].
     fn load_local(&self, _sections: &mut SectionReader<'_>) -> Result<Self::Local, LearnError> {
         Ok(Self::Local::default())
     }
-    /// Pure: asked twice gives the same bytes. `None` when the shard has no row of interest.
+    /// Computes the partial of a shard, or returns `None` if the shard has no relevant rows. It must be pure: calling
+    /// it twice gives the same bytes.
     fn partial(
         &self,
         message: &Self::Message,
@@ -177,8 +186,8 @@ pub trait Algorithm: Send + Sync + 'static {
         shard: &EncodedShard,
         local: &Self::Local,
     ) -> Option<Self::Partial>;
-    /// Adds the shard's partial to `total`; asked only where partials are summed ([`Exchange::Sum`]). The total is
-    /// the same as that of merged partials.
+    /// Adds the shard's partial to `total`. It is called only with [`MergeStrategy::Sum`], and must give the same total
+    /// as merging the partials.
     fn accumulate(
         &self,
         message: &Self::Message,
@@ -194,16 +203,17 @@ pub trait Algorithm: Send + Sync + 'static {
             (Some(_), None) => {}
         }
     }
-    /// Bytes of a total of this step, about, for whoever holds several of them at once; 0 where they are few.
+    /// Returns the approximate size of this step's total, for callers that hold several totals at once. Returns 0 if
+    /// the size is negligible.
     fn sum_bytes(&self, _message: &Self::Message) -> usize {
         0
     }
-    /// Takes in the total of all shards (`None` if every shard was empty).
+    /// Updates the state from the total of all shards, which is `None` if every shard was empty.
     fn update(&self, state: &mut Self::State, total: Option<Self::Partial>) -> Result<Progress, LearnError>;
-    /// How the run goes after an update.
+    /// Returns the progress metrics after an update.
     fn report(&self, _state: &Self::State) -> Vec<Report> {
         Vec::new()
     }
-    /// The result.
+    /// Converts the final state into the result.
     fn finish(&self, state: Self::State) -> Result<Self::Output, LearnError>;
 }

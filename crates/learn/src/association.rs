@@ -1,4 +1,6 @@
-//! Measures of how two columns hang together, with the probability of one as strong by chance. The order of the rows plays no part.
+//! Measures of association between two columns (correlation, chi-squared, ANOVA, mutual information), with p-values.
+//!
+//! The results do not depend on the order of the rows.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +8,10 @@ use crate::distributions::{chi_squared_above, kolmogorov_above, normal_below, t_
 use crate::statistics::category_targets::Tally;
 use crate::statistics::relations::{Joint, Relation, Tested};
 
+/// The result of a test that is not defined for its input.
 const NONE: Tested = Tested { score: f64::NAN, p: f64::NAN };
 
-/// Pearson's correlation; its p is that of the t test.
+/// Returns the Pearson correlation coefficient, with the p-value of the t-test.
 pub fn pearson(pairs: &[(f64, f64)]) -> Tested {
     let mut joint = Joint::default();
     pairs.iter().for_each(|(x, y)| joint += Joint { rows: 1.0, means: [*x, *y], ..Joint::default() });
@@ -21,12 +24,13 @@ pub fn pearson(pairs: &[(f64, f64)]) -> Tested {
     Tested { score: r, p: if df > 0.0 { t_beyond(t, df) } else { f64::NAN } }
 }
 
-/// Spearman's rank correlation: Pearson's of the ranks, equal values having the mean of theirs.
+/// Returns the Spearman rank correlation, which is the Pearson correlation of the ranks. Ties get their average rank.
 pub fn spearman(pairs: &[(f64, f64)]) -> Tested {
     let (x, y): (Vec<f64>, Vec<f64>) = pairs.iter().copied().unzip();
     pearson(&ranks(&x).into_iter().zip(ranks(&y)).collect::<Vec<_>>())
 }
 
+/// Returns the 1-based rank of each value. Ties get their average rank.
 fn ranks(values: &[f64]) -> Vec<f64> {
     let mut order: Vec<usize> = (0..values.len()).collect();
     order.sort_by(|a, b| values[*a].total_cmp(&values[*b]));
@@ -39,7 +43,8 @@ fn ranks(values: &[f64]) -> Vec<f64> {
     out
 }
 
-/// Kendall's τ-b; its p is that of the normal approximation with ties (Kendall 1970), which SciPy takes for many rows.
+/// Returns Kendall's τ-b. The p-value uses the normal approximation with tie correction (Kendall 1970), as SciPy does
+/// for large samples.
 pub fn kendall(pairs: &[(f64, f64)]) -> Tested {
     let mut sorted = pairs.to_vec();
     sorted.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.total_cmp(&b.1)));
@@ -50,12 +55,13 @@ pub fn kendall(pairs: &[(f64, f64)]) -> Tested {
     let tied_x = groups(|a, b| a.0 == b.0, &sorted);
     let tied_both = groups(|a, b| a == b, &sorted);
     let mut y: Vec<f64> = sorted.iter().map(|(_, y)| *y).collect();
-    // Pairs that stand the wrong way round are the swaps of a merge sort (Knight 1966).
+    // The number of discordant pairs equals the number of inversions that a merge sort finds (Knight 1966).
     let swaps = sort(&mut y) as f64;
     let tied_y: Vec<f64> = y.chunk_by(|a, b| a == b).map(|group| group.len() as f64).collect();
     let sum = |groups: &[f64], of: fn(f64) -> f64| groups.iter().map(|t| of(*t)).sum::<f64>();
     let pairs_of = |t: f64| t * (t - 1.0) / 2.0;
     let (all, by_x, by_y, by_both) = (pairs_of(n), sum(&tied_x, pairs_of), sum(&tied_y, pairs_of), sum(&tied_both, pairs_of));
+    // Concordant pairs minus discordant pairs.
     let excess = all - by_x - by_y + by_both - 2.0 * swaps;
     let tau = excess / ((all - by_x) * (all - by_y)).sqrt();
     if !tau.is_finite() {
@@ -71,7 +77,7 @@ pub fn kendall(pairs: &[(f64, f64)]) -> Tested {
     Tested { score: tau.clamp(-1.0, 1.0), p: 2.0 * normal_below(-excess.abs() / variance.sqrt()) }
 }
 
-/// Sorts, and gives how many pairs stood the wrong way round.
+/// Merge-sorts `values` and returns the number of inversions.
 fn sort(values: &mut [f64]) -> u64 {
     if values.len() < 2 {
         return 0;
@@ -95,8 +101,10 @@ fn sort(values: &mut [f64]) -> u64 {
     swaps
 }
 
-/// The largest distance between the distribution functions of two samples (Kolmogorov and Smirnov), with the p of the limit for
-/// many rows. `None` unless there are two groups.
+/// Runs the two-sample Kolmogorov-Smirnov test. The statistic is the largest distance between the two empirical
+/// distribution functions, and the p-value is asymptotic.
+///
+/// Both are NaN unless there are exactly two groups.
 pub fn kolmogorov_smirnov(groups: &BTreeMap<String, Vec<f64>>) -> Tested {
     let mut both = groups.values();
     let (Some(a), Some(b), None) = (both.next(), both.next(), both.next()) else { return NONE };
@@ -111,7 +119,8 @@ pub fn kolmogorov_smirnov(groups: &BTreeMap<String, Vec<f64>>) -> Tested {
     Tested { score: distance, p: kolmogorov_above(distance * (n * m / (n + m)).sqrt()) }
 }
 
-/// The same of one sample and a continuous distribution, given as the share of it that lies `below` each value.
+/// Runs the one-sample Kolmogorov-Smirnov test against a continuous distribution. `below` holds the value of its
+/// cumulative distribution function at each observation.
 pub fn kolmogorov_smirnov_fit(mut below: Vec<f64>) -> Tested {
     if below.is_empty() {
         return NONE;
@@ -123,7 +132,8 @@ pub fn kolmogorov_smirnov_fit(mut below: Vec<f64>) -> Tested {
     Tested { score: distance, p: kolmogorov_above(distance * n.sqrt()) }
 }
 
-/// Pearson's goodness of fit of (observed, expected) for each category; what is expected is scaled to the observed sum.
+/// Runs Pearson's chi-squared goodness-of-fit test on the (observed, expected) counts of each category. The expected
+/// counts are scaled to the observed total.
 pub fn chi_squared_fit(cells: &[(f64, f64)]) -> Tested {
     let (rows, shares) = cells.iter().fold((0.0_f64, 0.0_f64), |(rows, shares), cell| (rows + cell.0, shares + cell.1));
     let term = |&(observed, share): &(f64, f64)| {
@@ -137,7 +147,8 @@ pub fn chi_squared_fit(cells: &[(f64, f64)]) -> Tested {
     Tested { score, p: chi_squared_above(score, (cells.len() - 1) as f64) }
 }
 
-/// Mutual information of two categories in nats; its p is that of the G test, whose statistic is 2 · rows times as much.
+/// Returns the mutual information of two categorical columns in nats. The p-value comes from the G-test, whose
+/// statistic is `2 * rows * information`.
 pub fn information(pairs: &[(String, String)]) -> Tested {
     let relation = table(pairs);
     let (Relation::Table(rows), Some(score)) = (&relation, relation.information()) else { return NONE };
@@ -145,13 +156,13 @@ pub fn information(pairs: &[(String, String)]) -> Tested {
     Tested { score, p: if df == 0 { 1.0 } else { chi_squared_above(2.0 * pairs.len() as f64 * score, df as f64) } }
 }
 
-/// The F of an analysis of variance of groups.
+/// Returns the F statistic and p-value of a one-way analysis of variance (ANOVA).
 pub fn anova(groups: &BTreeMap<String, Vec<f64>>) -> Tested {
     let tally = |values: &Vec<f64>| values.iter().map(|x| Tally { weight: 1.0, mean: *x, deviation: 0.0 }).sum();
     Relation::ByClass(groups.values().map(tally).collect()).test()
 }
 
-/// Rows of each pair of categories as a table.
+/// Builds the contingency table of two categorical columns.
 pub fn table(pairs: &[(String, String)]) -> Relation {
     let places = |of: fn(&(String, String)) -> &String| -> BTreeMap<&String, usize> {
         let mut all: Vec<&String> = pairs.iter().map(of).collect();

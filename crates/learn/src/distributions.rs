@@ -1,14 +1,16 @@
-//! Probabilities of the distributions that tests need, with the same bits everywhere. Sources: the formulas of the NIST Digital
-//! Library of Mathematical Functions (DLMF), the quantile of Wichura (1988), Lanczos' coefficients for ln Γ as in Godfrey (2001).
+//! Probability distributions for statistical tests, with bit-for-bit identical results on every platform.
+//!
+//! Sources: the NIST Digital Library of Mathematical Functions (DLMF), Wichura (1988) for the normal quantile, and
+//! Godfrey (2001) for the Lanczos coefficients of ln Γ.
 
 use crate::math::{exp, ln, log1p};
 
-/// Terms of a series or fraction at most: enough for a million degrees of freedom.
+/// The maximum number of terms of a series or continued fraction. It suffices for a million degrees of freedom.
 const MOST_TERMS: u32 = 100_000;
-/// What stands for 0 in a continued fraction.
+/// Replaces 0 in a continued fraction, to avoid division by zero.
 const TINY: f64 = 1e-300;
 
-/// ln Γ(x) for x > 0.
+/// Returns ln Γ(x) for x > 0.
 pub fn ln_gamma(x: f64) -> f64 {
     const G: f64 = 7.0;
     const FIRST: f64 = 0.999_999_999_999_809_9;
@@ -36,14 +38,14 @@ pub fn ln_gamma(x: f64) -> f64 {
     HALF_LN_2_PI + (x + 0.5) * ln(t) - t + ln(sum)
 }
 
-/// Q(a, x), the regularised upper incomplete gamma function, for a > 0 and x ≥ 0 (DLMF 8.2.4).
+/// Returns Q(a, x), the regularized upper incomplete gamma function, for a > 0 and x ≥ 0 (DLMF 8.2.4).
 pub fn upper_gamma(a: f64, x: f64) -> f64 {
     if x <= 0.0 {
         return 1.0;
     }
     let scale = exp(a * ln(x) - x - ln_gamma(a));
     if x < a + 1.0 {
-        // DLMF 8.7.1.
+        // Series expansion (DLMF 8.7.1).
         let (mut term, mut sum, mut n) = (1.0 / a, 1.0 / a, a);
         for _ in 0..MOST_TERMS {
             n += 1.0;
@@ -55,7 +57,7 @@ pub fn upper_gamma(a: f64, x: f64) -> f64 {
         }
         return share(1.0 - scale * sum);
     }
-    // DLMF 8.9.2, by Lentz' method.
+    // Continued fraction (DLMF 8.9.2), evaluated with Lentz's method.
     let mut b = x + 1.0 - a;
     let mut c = 1.0 / TINY;
     let mut d = 1.0 / b;
@@ -75,7 +77,7 @@ pub fn upper_gamma(a: f64, x: f64) -> f64 {
     share(scale * h)
 }
 
-/// I_x(a, b), the regularised incomplete beta function, for a, b > 0 and x from 0 to 1 (DLMF 8.17.2).
+/// Returns I_x(a, b), the regularized incomplete beta function, for a, b > 0 and x from 0 to 1 (DLMF 8.17.2).
 pub fn incomplete_beta(a: f64, b: f64, x: f64) -> f64 {
     if x <= 0.0 || x >= 1.0 {
         return if x <= 0.0 { 0.0 } else { 1.0 };
@@ -88,7 +90,7 @@ pub fn incomplete_beta(a: f64, b: f64, x: f64) -> f64 {
     }
 }
 
-/// DLMF 8.17.22, by Lentz' method.
+/// Evaluates the continued fraction of the incomplete beta function (DLMF 8.17.22) with Lentz's method.
 fn beta_fraction(a: f64, b: f64, x: f64) -> f64 {
     let mut c = 1.0;
     let mut d = 1.0 / not_zero(1.0 - (a + b) * x / (a + 1.0));
@@ -116,17 +118,17 @@ fn not_zero(x: f64) -> f64 {
     if x.abs() < TINY { TINY } else { x }
 }
 
-/// A probability that rounding has not taken out of its range.
+/// Clamps a probability to [0, 1], which it may have left through rounding.
 fn share(x: f64) -> f64 {
     x.clamp(0.0, 1.0)
 }
 
-/// The probability that a χ² variable of `df` degrees of freedom is larger.
+/// Returns the survival function P(X > x) of the χ² distribution with `df` degrees of freedom.
 pub fn chi_squared_above(x: f64, df: f64) -> f64 {
     if x.is_nan() || df <= 0.0 { f64::NAN } else { upper_gamma(df / 2.0, x / 2.0) }
 }
 
-/// The probability that an F variable is larger.
+/// Returns the survival function P(X > x) of the F distribution.
 pub fn f_above(x: f64, df1: f64, df2: f64) -> f64 {
     if x.is_nan() || df1 <= 0.0 || df2 <= 0.0 {
         return f64::NAN;
@@ -134,7 +136,7 @@ pub fn f_above(x: f64, df1: f64, df2: f64) -> f64 {
     if x == f64::INFINITY { 0.0 } else { incomplete_beta(df2 / 2.0, df1 / 2.0, df2 / (df2 + df1 * x)) }
 }
 
-/// The probability that a t variable is further from 0.
+/// Returns the two-sided p-value P(|T| > |t|) of Student's t distribution.
 pub fn t_beyond(t: f64, df: f64) -> f64 {
     if t.is_nan() || df <= 0.0 {
         return f64::NAN;
@@ -142,7 +144,7 @@ pub fn t_beyond(t: f64, df: f64) -> f64 {
     if t.is_infinite() { 0.0 } else { incomplete_beta(df / 2.0, 0.5, df / (df + t * t)) }
 }
 
-/// The probability that a standard normal variable is smaller.
+/// Returns the cumulative distribution function of the standard normal distribution.
 pub fn normal_below(z: f64) -> f64 {
     if z.is_nan() {
         return z;
@@ -151,7 +153,8 @@ pub fn normal_below(z: f64) -> f64 {
     if z < 0.0 { tail } else { 1.0 - tail }
 }
 
-/// The standard normal value with the probability `p` below it: Wichura's algorithm AS 241 (PPND16), about 16 digits.
+/// Returns the `p` quantile of the standard normal distribution. Uses Wichura's algorithm AS 241 (PPND16), which is
+/// accurate to about 16 digits.
 pub fn normal_quantile(p: f64) -> f64 {
     const A: [f64; 8] = [
         3.387_132_872_796_366_6,
@@ -233,8 +236,8 @@ pub fn normal_quantile(p: f64) -> f64 {
     if q < 0.0 { -x } else { x }
 }
 
-/// The probability that √n times the largest distance of two distribution functions is larger, for large n: Kolmogorov's
-/// distribution (DLMF has none; Smirnov 1948).
+/// Returns the survival function of the Kolmogorov distribution, which is the limit of √n times the Kolmogorov-Smirnov
+/// statistic (Smirnov 1948).
 pub fn kolmogorov_above(x: f64) -> f64 {
     if x.is_nan() {
         return x;
@@ -261,7 +264,7 @@ mod tests {
 
     fn close(found: f64, expected: f64) {
         let scale = expected.abs().max(1e-300);
-        // ln Γ of a million has eight digits behind the point.
+        // ln Γ(10⁶) is only accurate to eight decimal places.
         assert!((found - expected).abs() <= 2e-8 * scale, "{found:e} is not {expected:e}");
     }
 

@@ -1,18 +1,21 @@
-//! Eigenvalues and eigenvectors of covariance matrices, in one fixed order of operations: Hestenes' one-sided Jacobi method (1958)
-//! turns pairs of rows until all are orthogonal. Of a symmetric matrix without negative eigenvalues these rows are eigenvectors, as long as their
-//! eigenvalues.
+//! Eigendecomposition of covariance matrices, with a fixed order of operations for reproducibility.
+//!
+//! The one-sided Jacobi method (Hestenes 1958) rotates pairs of rows until all rows are orthogonal. For a symmetric
+//! positive semidefinite matrix, the resulting rows are the eigenvectors and their norms are the eigenvalues.
 
 use crate::linalg::Symmetric;
 
-/// Turns of all pairs of rows, at most; some ten are enough.
+/// The maximum number of sweeps over all pairs of rows. About ten are usually enough.
 const MOST_SWEEPS: u32 = 60;
-/// Cosines below it are rounding.
+/// Two rows count as orthogonal if the magnitude of their cosine is at most this value.
 const ORTHOGONAL: f64 = 1e-15;
-/// Numbers that are summed side by side.
+/// The number of independent accumulators in a dot product.
 const LANES: usize = 8;
 
-/// Eigenvalues and eigenvectors, the largest first. Vectors have the length 1, and their entry of the largest size is positive.
-/// Eigenvalues that are 0 but for rounding have a vector of zeros.
+/// Returns the eigenvalues and eigenvectors in descending order of eigenvalue.
+///
+/// Each eigenvector has unit length, and its entry of largest magnitude is positive. An eigenvalue that is zero within
+/// rounding error gets a zero vector.
 pub fn eigen(matrix: &Symmetric) -> Vec<(f64, Vec<f64>)> {
     let size = matrix.size();
     let mut rows: Vec<Vec<f64>> = (0..size).map(|i| (0..size).map(|j| matrix.at(i, j)).collect()).collect();
@@ -29,7 +32,7 @@ pub fn eigen(matrix: &Symmetric) -> Vec<(f64, Vec<f64>)> {
         }
     }
     let mut out: Vec<(f64, Vec<f64>)> = rows.into_iter().map(|row| (dot(&row, &row).sqrt(), row)).collect();
-    // Stable: equal ones stay as they are.
+    // The sort is stable, so equal eigenvalues keep their order.
     out.sort_by(|a, b| b.0.total_cmp(&a.0));
     let noise = out.first().map_or(0.0, |first| first.0) * size as f64 * f64::EPSILON;
     for (value, vector) in &mut out {
@@ -45,7 +48,7 @@ pub fn eigen(matrix: &Symmetric) -> Vec<(f64, Vec<f64>)> {
     out
 }
 
-/// Makes two rows orthogonal, the longer one first; gives whether they were not.
+/// Applies a Jacobi rotation that makes two rows orthogonal. Returns false if they already were.
 fn turn(p: &mut [f64], q: &mut [f64]) -> bool {
     let (a, b, c) = (dot(p, p), dot(q, q), dot(p, q));
     if c == 0.0 || c.abs() <= ORTHOGONAL * (a * b).sqrt() {

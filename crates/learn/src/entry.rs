@@ -1,16 +1,18 @@
-//! Entries of sparse rows, as shards hold them: a slot and its value. Small whole numbers, as hashing and counting give
-//! them, take half the room; which form an entry has changes no bit of what is computed.
+//! Sparse row entries: a feature index and its value, as stored in shards.
+//!
+//! Entries with small integer values, as produced by feature hashing and counting, are packed into half the space.
+//! Packed and unpacked entries give bit-for-bit identical results.
 
-/// Slots below it may stand in a packed entry.
+/// The exclusive upper bound of the feature indices that fit in a packed entry.
 const SLOTS: u32 = 1 << VALUE_AT;
-/// Where the value begins.
+/// The bit position of the value in a packed entry.
 const VALUE_AT: u32 = 24;
 
 /// An entry of a sparse row.
 pub trait Entry: Copy {
-    /// Its slot.
+    /// Returns the feature index.
     fn slot(self) -> usize;
-    /// Its value.
+    /// Returns the value.
     fn value(self) -> f64;
 }
 
@@ -26,7 +28,7 @@ impl Entry for (u32, f32) {
     }
 }
 
-/// A packed entry: the slot in the low 24 bits, a whole number from −128 to 127 above them.
+/// A packed entry: the feature index in the low 24 bits, and an integer from −128 to 127 in the high 8 bits.
 impl Entry for u32 {
     #[inline(always)]
     fn slot(self) -> usize {
@@ -39,16 +41,16 @@ impl Entry for u32 {
     }
 }
 
-/// The entry packed, if nothing of it is lost.
+/// Packs an entry into 32 bits, or returns `None` if that would lose information.
 pub fn packed(slot: u32, value: f32) -> Option<u32> {
     let whole = value as i8;
     let same = f32::from(whole).to_bits() == value.to_bits();
     (slot < SLOTS && same).then_some(slot | (i32::from(whole) << VALUE_AT) as u32)
 }
 
-/// Slot and value of any entry.
+/// Returns the feature index and value of a packed or unpacked entry.
 pub fn unpacked(entry: impl Entry) -> (u32, f32) {
-    // Every entry came from an f32.
+    // The cast is lossless, because every value was originally an `f32`.
     (entry.slot() as u32, entry.value() as f32)
 }
 

@@ -1,8 +1,10 @@
-//! Pinned hashes of typed values: row ids, content hashes, salted draws and random splits. The bytes that
-//! are hashed are part of the numeric version: changing one changes every split.
+//! Stable hashing of typed values: row ids, content hashes, salted random bits and random splits.
 //!
-//! A value is a logical type tag (one byte), then fixed little-endian bytes. Physical types do not show:
-//! every integer type is one logical type, every string and binary type another, every float type f64.
+//! The hashed bytes are part of the numeric version, because any change to them changes every split.
+//!
+//! A value is encoded as a one-byte logical type tag followed by little-endian bytes. The physical type does not
+//! matter: all integer types are one logical type, all string and binary types are another, and all floats are hashed
+//! as `f64`.
 
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -25,7 +27,7 @@ mod tag {
     pub const CONTENT_ROW: u8 = 0x81;
 }
 
-/// −0.0 becomes 0.0 and every NaN the one quiet NaN; other values stay.
+/// Normalizes −0.0 to 0.0 and every NaN to the same quiet NaN. Other values are unchanged.
 #[inline]
 pub fn canonical_f64(value: f64) -> f64 {
     if value == 0.0 {
@@ -37,37 +39,39 @@ pub fn canonical_f64(value: f64) -> f64 {
     }
 }
 
-/// Collects the typed values of one row and hashes them: XXH3-128, seed 0. For column-wise use keep one per
-/// row and append column after column; [`ValueHasher::finish`] empties it and keeps its memory.
+/// Collects the typed values of one row and hashes them with XXH3-128, seed 0.
+///
+/// For columnar data, keep one hasher per row and append one column at a time. [`ValueHasher::finish`] resets the
+/// hasher and retains its allocation.
 #[derive(Debug, Clone, Default)]
 pub struct ValueHasher {
     buffer: Vec<u8>,
 }
 
 impl ValueHasher {
-    /// A hasher without values.
+    /// Creates an empty hasher.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A null of any type.
+    /// Appends a null of any type.
     #[inline]
     pub fn null(&mut self) {
         self.buffer.push(tag::NULL);
     }
 
-    /// A truth value.
+    /// Appends a boolean.
     pub fn bool(&mut self, value: bool) {
         self.buffer.extend_from_slice(&[tag::BOOL, u8::from(value)]);
     }
 
-    /// A signed integer of any width.
+    /// Appends a signed integer of any width.
     #[inline]
     pub fn i64(&mut self, value: i64) {
         self.word(tag::INTEGER, value.to_le_bytes());
     }
 
-    /// An unsigned integer of any width; the same as the signed one where that can hold it.
+    /// Appends an unsigned integer of any width. Values that fit in an `i64` hash like the signed integer.
     pub fn u64(&mut self, value: u64) {
         match i64::try_from(value) {
             Ok(signed) => self.i64(signed),
@@ -75,50 +79,50 @@ impl ValueHasher {
         }
     }
 
-    /// A float of any width: [`canonical_f64`], by its bits.
+    /// Appends the bits of a float of any width, after applying [`canonical_f64`].
     #[inline]
     pub fn f64(&mut self, value: f64) {
         self.word(tag::FLOAT, canonical_f64(value).to_bits().to_le_bytes());
     }
 
-    /// Text or binary of any type: length as u64, then the bytes.
+    /// Appends a string or binary value of any type: its length as a `u64`, then its bytes.
     pub fn bytes(&mut self, value: &[u8]) {
         self.word(tag::BYTES, (value.len() as u64).to_le_bytes());
         self.buffer.extend_from_slice(value);
     }
 
-    /// A timestamp of any unit and zone, as nanoseconds since 1970 in UTC.
+    /// Appends a timestamp of any unit and time zone, given as nanoseconds since the Unix epoch.
     #[inline]
     pub fn timestamp_ns(&mut self, value: i64) {
         self.word(tag::TIMESTAMP, value.to_le_bytes());
     }
 
-    /// A date, as days since 1970.
+    /// Appends a date, given as days since the Unix epoch.
     #[inline]
     pub fn date(&mut self, days: i64) {
         self.word(tag::DATE, days.to_le_bytes());
     }
 
-    /// A decimal `unscaled · 10^−scale`. The scale belongs to the type: 1.5 and 1.50 differ.
+    /// Appends the decimal `unscaled * 10^-scale`. The scale is part of the type, so 1.5 and 1.50 hash differently.
     pub fn decimal(&mut self, unscaled: i128, scale: i8) {
         self.buffer.extend_from_slice(&[tag::DECIMAL, scale as u8]);
         self.buffer.extend_from_slice(&unscaled.to_le_bytes());
     }
 
-    /// What has been appended since the last [`ValueHasher::finish`]: the canonical content that breaks ties
-    /// between equal hashes.
+    /// Returns the bytes appended since the last [`ValueHasher::finish`]. This canonical encoding breaks ties between
+    /// equal hashes.
     pub fn content(&self) -> &[u8] {
         &self.buffer
     }
 
-    /// Forgets the values and keeps the memory.
+    /// Removes the values and retains the allocation.
     #[inline]
     pub fn clear(&mut self) {
         self.buffer.clear();
     }
 
-    /// The 128-bit hash of the values; the hasher is empty again. Of a row's key columns it is the keyed row
-    /// id, of all its columns the content hash.
+    /// Returns the 128-bit hash of the values and resets the hasher. The hash of a row's key columns is its row id, and
+    /// the hash of all its columns is its content hash.
     pub fn finish(&mut self) -> u128 {
         let hash = xxh3_128(&self.buffer);
         self.buffer.clear();
@@ -133,7 +137,7 @@ impl ValueHasher {
     }
 }
 
-/// Physical row ids of one file, row after row without allocation.
+/// Computes the physical row ids of one file without allocating per row.
 #[derive(Debug, Clone)]
 pub struct FileRows {
     hasher: ValueHasher,
@@ -141,7 +145,7 @@ pub struct FileRows {
 }
 
 impl FileRows {
-    /// Rows of the file at `relative_path` below the table's root.
+    /// Creates the id generator for the file at `relative_path` under the table's root.
     pub fn new(table: &str, relative_path: &str) -> Self {
         let mut hasher = ValueHasher { buffer: vec![tag::PHYSICAL_ROW] };
         hasher.bytes(table.as_bytes());
@@ -150,7 +154,7 @@ impl FileRows {
         Self { hasher, prefix }
     }
 
-    /// Row id of a row, counted from 0 in the file.
+    /// Returns the id of the row with the given 0-based position in the file.
     pub fn row_id(&mut self, row_number: u64) -> u128 {
         self.hasher.buffer.truncate(self.prefix);
         self.hasher.buffer.extend_from_slice(&row_number.to_le_bytes());
@@ -158,12 +162,14 @@ impl FileRows {
     }
 }
 
-/// Row id of a pass-through row without declared key: table, path below the table's root, row in the file.
+/// Returns the id of a pass-through row (one that is read directly from its source file) when no key is declared. It
+/// hashes the table name, the path under the table's root and the row's position in the file.
 pub fn physical_row_id(table: &str, relative_path: &str, row_number: u64) -> u128 {
     FileRows::new(table, relative_path).row_id(row_number)
 }
 
-/// Row id of a materialised row without declared key: its content hash and how many equal rows stand before it.
+/// Returns the id of a materialized row when no key is declared. It hashes the content hash and `occurrence`, the
+/// number of identical rows that precede this one.
 pub fn content_row_id(content_hash: u128, occurrence: u64) -> u128 {
     let mut bytes = [tag::CONTENT_ROW; 25];
     bytes[1..17].copy_from_slice(&content_hash.to_le_bytes());
@@ -171,15 +177,17 @@ pub fn content_row_id(content_hash: u128, occurrence: u64) -> u128 {
     xxh3_128(&bytes)
 }
 
-/// 64 random bits of a row for one purpose: Philox with the row id as counter and (seed, purpose, 0, 0) as key.
-/// For many rows make the [`Stream`] once.
+/// Returns 64 random bits for a row and a purpose, from Philox with the row id as counter and (seed, purpose, 0, 0) as
+/// key. For many rows, create the stream once instead.
 pub fn salted(row_id: u128, purpose: &str, seed: u64) -> u64 {
     Stream::new(seed, purpose, 0, 0).bits(row_id)
 }
 
-/// A random split by thresholds on 64 salted bits. With u the bits of the row for the purpose `split`,
-/// T = ⌊test · 2⁶⁴⌋ and V = ⌊validation · 2⁶⁴⌋: a row is test where u < T, validation where T ≤ u < T + V, else
-/// train. Fractions are of all rows. Test comes first, so changing the validation fraction keeps the test rows.
+/// A random train/validation/test split, by thresholds on 64 salted bits per row.
+///
+/// Let u be the row's bits for the purpose `split`, T = ⌊test · 2⁶⁴⌋ and V = ⌊validation · 2⁶⁴⌋. A row is a test row if
+/// u < T, a validation row if T ≤ u < T + V, and a training row otherwise. Both fractions refer to all rows. The test
+/// range comes first, so changing the validation fraction does not change the test rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RandomSplit {
     stream: Stream,
@@ -188,7 +196,7 @@ pub struct RandomSplit {
 }
 
 impl RandomSplit {
-    /// A split of the seed. Fractions lie in [0, 1] and their sum does not exceed 1 (checked with the job).
+    /// Creates a split. The fractions must be in [0, 1] and sum to at most 1, which job validation checks.
     pub fn new(seed: u64, test: f64, validation: f64) -> Self {
         const RANGE: f64 = 18_446_744_073_709_551_616.0;
         // The product with a power of two is exact and the cast takes the floor (and a NaN as 0).
@@ -196,7 +204,7 @@ impl RandomSplit {
         Self { stream: Stream::new(seed, "split", 0, 0), test, validation: test.saturating_add(validation) }
     }
 
-    /// Segment of a row.
+    /// Returns the data split that a row belongs to.
     pub fn segment(&self, row_id: u128) -> Segment {
         if self.validation == 0 {
             return Segment::Train;
@@ -212,7 +220,8 @@ impl RandomSplit {
     }
 }
 
-/// Rows drawn into folds of about one size: a row is in fold ⌊u · folds / 2⁶⁴⌋, with u its bits for a purpose.
+/// Random assignment of rows to folds of roughly equal size. A row is in fold ⌊u · folds / 2⁶⁴⌋, where u is its salted
+/// bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Folds {
     stream: Stream,
@@ -220,33 +229,35 @@ pub struct Folds {
 }
 
 impl Folds {
-    /// So many folds of the seed, for a purpose.
+    /// Creates an assignment to `folds` folds from a seed and a purpose.
     pub fn new(seed: u64, purpose: &str, folds: u32) -> Self {
         Self { stream: Stream::new(seed, purpose, 0, 0), folds }
     }
 
-    /// Fold of a row.
+    /// Returns the fold of a row.
     pub fn of(&self, row_id: u128) -> u32 {
         ((u128::from(self.stream.bits(row_id)) * u128::from(self.folds)) >> 64) as u32
     }
 }
 
-/// The id of rows that are known by their time, nanoseconds since 1970; later ones are larger.
+/// Converts a timestamp in nanoseconds since the Unix epoch to an id for time-based splits. Later times give larger
+/// ids.
 pub fn time_id(ns: i64) -> u128 {
     (i128::from(ns) - i128::from(i64::MIN)) as u128
 }
 
-/// Rows cut into parts, by draws or by their time.
+/// An assignment of rows to folds, either at random or by time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Parts {
-    /// Drawn by the ids of rows.
+    /// Folds are assigned at random, based on the row id.
     Drawn(Folds),
-    /// The ids of rows are their times ([`time_id`]): a part begins at each of these.
+    /// Row ids are timestamps ([`time_id`]), and each of these boundaries starts a new fold.
     Since(Vec<u128>),
 }
 
 impl Parts {
-    /// Parts that begin at these times, ascending, beside the one before them all; without any so many that are drawn.
+    /// Creates one fold for each of the ascending timestamps `cuts`, plus one for the rows before the first. If `cuts`
+    /// is empty, creates `folds` random folds.
     pub fn new(seed: u64, purpose: &str, folds: u32, cuts: &[i64]) -> Self {
         match cuts {
             [] => Parts::Drawn(Folds::new(seed, purpose, folds)),
@@ -254,7 +265,7 @@ impl Parts {
         }
     }
 
-    /// Part of a row.
+    /// Returns the fold of a row.
     pub fn of(&self, row_id: u128) -> u32 {
         match self {
             Parts::Drawn(folds) => folds.of(row_id),
@@ -263,7 +274,7 @@ impl Parts {
     }
 }
 
-/// Segment of a row in a [`RandomSplit`]; for many rows make the split once.
+/// Returns the data split of a row in a [`RandomSplit`]. For many rows, create the split once instead.
 pub fn segment_of(row_id: u128, seed: u64, test: f64, validation: f64) -> Segment {
     RandomSplit::new(seed, test, validation).segment(row_id)
 }

@@ -1,19 +1,21 @@
-//! Texts numbered in the order in which they come. Most words and categories have eight bytes or fewer: those stand in the
-//! table itself, and are found with one look at the memory.
+//! String interning: assigns consecutive codes to strings in order of first appearance.
+//!
+//! Most words and categories have at most eight bytes. Those are stored inline in the hash table, so that a lookup
+//! takes one memory access.
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Bytes up to which key and length say all of a text.
+/// The maximum length of a string that is fully identified by its key and length.
 const SHORT: usize = 8;
-/// The code of a free place.
+/// The code that marks an empty bucket.
 const FREE: u32 = u32::MAX;
 
-/// A place of the table.
+/// A bucket of the hash table.
 #[derive(Debug, Clone, Copy)]
 struct Place {
-    /// The bytes of a short text, the hash of a longer one.
+    /// The bytes of an inline string, or the hash of a longer one.
     key: u64,
-    /// Its length; one more than [`SHORT`] for all longer ones.
+    /// The length of the string, or [`MAX_INLINE_BYTES`] + 1 for all longer strings.
     length: u32,
     code: u32,
 }
@@ -24,6 +26,7 @@ impl Place {
     #[inline]
     fn of(text: &[u8], code: u32) -> Self {
         let n = text.len();
+        // For inline strings, overlapping reads cover every byte without a loop.
         let key = match (text.first_chunk::<4>(), text.last_chunk::<4>()) {
             _ if n > SHORT => xxh3_64(text),
             (Some(first), Some(last)) => u64::from(u32::from_le_bytes(*first)) | (u64::from(u32::from_le_bytes(*last)) << 32),
@@ -33,7 +36,7 @@ impl Place {
         Self { key, length: n.min(SHORT + 1) as u32, code }
     }
 
-    /// Evenly spread bits: where the search for it begins.
+    /// Returns a well-mixed hash of the key, which determines where probing starts.
     #[inline]
     fn home(self) -> usize {
         let mixed = (self.key ^ (self.key >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
@@ -41,12 +44,12 @@ impl Place {
     }
 }
 
-/// Texts and their codes, from 0 on.
+/// A two-way mapping between strings and consecutive codes starting at 0.
 #[derive(Debug, Clone)]
 pub struct Lexicon {
-    /// An open table: a power of two, at least half of it free.
+    /// An open-addressing hash table. Its size is a power of two, and at least half of it is empty.
     places: Vec<Place>,
-    /// Text `i` is `bytes[ends[i]..ends[i + 1]]`.
+    /// String `i` is `bytes[ends[i]..ends[i + 1]]`.
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
@@ -58,20 +61,20 @@ impl Default for Lexicon {
 }
 
 impl Lexicon {
-    /// The code of a text that is known.
+    /// Returns the code of a string, or `None` if it has not been interned.
     #[inline]
     pub fn find(&self, text: &[u8]) -> Option<u32> {
         let code = self.places[self.place(text)].code;
         (code != FREE).then_some(code)
     }
 
-    /// The code of a text: the next one if it is new.
+    /// Returns the code of a string, assigning the next code if the string is new.
     #[inline]
     pub fn code(&mut self, text: &[u8]) -> u32 {
         self.find(text).unwrap_or_else(|| self.push(text))
     }
 
-    /// Gives a text the next code, even if it had one.
+    /// Assigns the next code to a string, even if it already has one.
     pub fn push(&mut self, text: &[u8]) -> u32 {
         if self.ends.len() * 2 > self.places.len() {
             self.grow();
@@ -83,17 +86,18 @@ impl Lexicon {
         code
     }
 
-    /// The text of a code.
+    /// Returns the string with the given code.
     ///
     /// # Panics
-    /// If the code was not given out.
+    /// Panics if the code has not been assigned.
     #[inline]
     pub fn text(&self, code: u32) -> &[u8] {
         &self.bytes[self.ends[code as usize]..self.ends[code as usize + 1]]
     }
 
-    /// All codes, in the bytewise order of their texts.
+    /// Returns all codes, sorted by the bytes of their strings.
     pub fn ascending(&self) -> Vec<u32> {
+        // Sort by the first eight bytes, and compare full strings only to break ties.
         let beginning = |text: &[u8]| u64::from_be_bytes(std::array::from_fn(|at| text.get(at).copied().unwrap_or(0)));
         let codes = 0..(self.ends.len() - 1) as u32;
         let mut order: Vec<(u64, u32)> = codes.map(|code| (beginning(self.text(code)), code)).collect();
@@ -104,7 +108,7 @@ impl Lexicon {
         order.into_iter().map(|(_, code)| code).collect()
     }
 
-    /// The place that holds a text, or the free one where it belongs.
+    /// Returns the index of the bucket that holds a string, or of the empty bucket where it would be inserted.
     #[inline]
     fn place(&self, text: &[u8]) -> usize {
         let (wanted, mask) = (Place::of(text, FREE), self.places.len() - 1);
@@ -139,7 +143,7 @@ mod tests {
 
     #[test]
     fn texts_of_every_length_stay_apart_and_are_sorted() {
-        // All texts of up to eleven bytes 0 and 1.
+        // All strings of up to eleven bytes, in which each byte is 0 or 1.
         let of_length = |n: u32| (0..1_u32 << n).map(move |bits| (0..n).map(|at| ((bits >> at) & 1) as u8).collect::<Vec<u8>>());
         let mut texts: Vec<Vec<u8>> = (0..12).flat_map(of_length).collect();
         let mut lexicon = Lexicon::default();

@@ -1,4 +1,7 @@
-//! Pure mathematics: encoded shards in, partials and models out. No tokio, files, clocks or entropy.
+//! Machine learning algorithms, statistics and metrics: they read encoded shards and produce partial results and
+//! models.
+//!
+//! The crate is pure. It uses no tokio, files, clocks or sources of entropy.
 
 pub mod algorithm;
 pub mod algorithms;

@@ -1,11 +1,13 @@
-//! Small dense symmetric systems at the coordinator: Cholesky with rank detection, in one fixed order
-//! of operations, and residuals in double-double for refinement.
+//! Dense linear algebra for the small symmetric systems that the coordinator solves.
+//!
+//! Provides Cholesky factorization with rank detection, in a fixed order of operations, and iterative refinement with
+//! residuals in double-double arithmetic.
 
 use serde::{Deserialize, Serialize};
 
 use crate::math::{two_product, two_sum};
 
-/// A symmetric matrix: its upper triangle by rows.
+/// A symmetric matrix, stored as its upper triangle in row-major order.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Symmetric {
     size: usize,
@@ -13,16 +15,16 @@ pub struct Symmetric {
 }
 
 impl Symmetric {
-    /// From the packed upper triangle, `size (size + 1) / 2` values.
+    /// Creates a matrix from its packed upper triangle.
     ///
     /// # Panics
-    /// If the number of values is another.
+    /// Panics unless `packed` has `size * (size + 1) / 2` values.
     pub fn new(size: usize, packed: Vec<f64>) -> Self {
-        assert_eq!(packed.len(), size * (size + 1) / 2, "a packed triangle");
+        assert_eq!(packed.len(), size * (size + 1) / 2, "wrong number of values for a packed triangular matrix");
         Self { size, packed }
     }
 
-    /// Rows, and columns.
+    /// Returns the number of rows, which equals the number of columns.
     pub fn size(&self) -> usize {
         self.size
     }
@@ -32,51 +34,51 @@ impl Symmetric {
         i * (2 * self.size - i + 1) / 2 + (j - i)
     }
 
-    /// Element (i, j).
+    /// Returns element (i, j).
     pub fn at(&self, i: usize, j: usize) -> f64 {
         self.packed[self.index(i, j)]
     }
 
-    /// Is every element finite?
+    /// Returns true if every element is finite.
     pub fn is_finite(&self) -> bool {
         self.packed.iter().all(|a| a.is_finite())
     }
 
-    /// Adds to a diagonal element.
+    /// Adds `value` to diagonal element `i`.
     pub fn add_diagonal(&mut self, i: usize, value: f64) {
         let at = self.index(i, i);
         self.packed[at] += value;
     }
 
-    /// Adds factor · x xᵀ.
+    /// Adds the rank-one update factor · x xᵀ.
     pub fn add_square(&mut self, x: &[f64], factor: f64) {
         let products = x.iter().enumerate().flat_map(|(i, a)| x[i..].iter().map(move |b| factor * a * b));
         self.packed.iter_mut().zip(products).for_each(|(element, product)| *element += product);
     }
 
-    /// Multiplies every element.
+    /// Multiplies every element by `factor`.
     pub fn scale(&mut self, factor: f64) {
         self.packed.iter_mut().for_each(|a| *a *= factor);
     }
 
-    /// Without its first row and column.
+    /// Returns the matrix without its first row and column.
     pub fn without_first(&self) -> Symmetric {
         Symmetric { size: self.size - 1, packed: self.packed[self.size..].to_vec() }
     }
 
-    /// The rows and columns of `keep`, in its order.
+    /// Returns the submatrix of the rows and columns in `keep`, in that order.
     pub fn select(&self, keep: &[usize]) -> Symmetric {
         let rows = keep.iter().enumerate();
         let packed = rows.flat_map(|(a, &i)| keep[a..].iter().map(move |&j| self.at(i, j))).collect();
         Symmetric { size: keep.len(), packed }
     }
 
-    /// A · x.
+    /// Returns the matrix-vector product A · x.
     pub fn times(&self, x: &[f64]) -> Vec<f64> {
         (0..self.size).map(|i| (0..self.size).fold(0.0, |sum, j| sum + self.at(i, j) * x[j])).collect()
     }
 
-    /// b − A · x, summed in double-double and rounded once.
+    /// Returns b − A · x, accumulated in double-double arithmetic and rounded once.
     fn residual(&self, x: &[f64], b: &[f64]) -> Vec<f64> {
         let row = |i: usize| {
             let (mut high, mut low) = (b[i], 0.0);
@@ -92,21 +94,22 @@ impl Symmetric {
     }
 }
 
-/// A = L L' of the columns that do not depend on earlier ones.
+/// The Cholesky factorization A = L L' over the columns that are linearly independent of earlier columns.
 #[derive(Debug, Clone)]
 pub struct Cholesky {
     matrix: Symmetric,
     /// Lower triangle, row-major, full storage; rows of dependent columns are 0.
     lower: Vec<f64>,
-    /// Columns that depend on earlier ones within their tolerance.
+    /// For each column, true if it is linearly dependent on earlier columns within its tolerance.
     pub dependent: Vec<bool>,
-    /// Smallest pivot of the others relative to its diagonal element: 1 when nothing is correlated.
+    /// The smallest ratio of a pivot to its diagonal element among the independent columns. It is 1 if the columns are
+    /// uncorrelated.
     pub smallest_pivot: f64,
 }
 
 impl Cholesky {
-    /// Factors in the order of the columns. Column j counts as dependent if what earlier columns leave of
-    /// its diagonal element is at most `tolerance(j)` of it.
+    /// Factorizes the matrix in column order. Column j counts as dependent if its pivot is at most `tolerance(j)` times
+    /// its diagonal element.
     pub fn new(matrix: Symmetric, tolerance: impl Fn(usize) -> f64) -> Self {
         let n = matrix.size();
         let mut lower = vec![0.0; n * n];
@@ -133,7 +136,7 @@ impl Cholesky {
         Self { matrix, lower, dependent, smallest_pivot }
     }
 
-    /// Solves A x = b with 0 for dependent columns, refined twice.
+    /// Solves A x = b with two rounds of iterative refinement. Dependent columns get the value 0.
     pub fn solve(&self, b: &[f64]) -> Vec<f64> {
         let mut x = self.substitute(b);
         for _ in 0..2 {
@@ -145,6 +148,7 @@ impl Cholesky {
         x
     }
 
+    /// Solves L L' x = b by forward and back substitution.
     fn substitute(&self, b: &[f64]) -> Vec<f64> {
         let n = self.matrix.size();
         let mut x = vec![0.0; n];
@@ -164,7 +168,7 @@ impl Cholesky {
 mod tests {
     use super::*;
 
-    /// T'T of columns.
+    /// Returns the Gram matrix of the columns.
     fn gram(columns: &[Vec<f64>]) -> Symmetric {
         let n = columns.len();
         let dot = |a: &[f64], b: &[f64]| a.iter().zip(b).map(|(a, b)| a * b).sum::<f64>();
@@ -173,7 +177,7 @@ mod tests {
 
     #[test]
     fn solves_an_ill_conditioned_system() {
-        // Hilbert's matrix of size 7 (condition 5e8), scaled to whole numbers so that it is exact.
+        // The Hilbert matrix of size 7 (condition number 5e8), scaled to integers so that it is exact.
         let n = 7;
         let packed = (0..n).flat_map(|i| (i..n).map(move |j| 360_360.0 / (i + j + 1) as f64)).collect();
         let a = Symmetric::new(n, packed);

@@ -1,11 +1,15 @@
-//! Elementary functions in plain f64 arithmetic: the same bits on every machine, with any instruction
-//! set. No libm, no FMA. What the kernels call (`exp`, `ln`, `log1p`, `sigmoid`) has no branches and no
-//! tables, so that loops over it vectorise; the rest is for SQL and takes care of every last bit.
+//! Reproducible elementary functions.
 //!
-//! `exp` and `ln` follow fdlibm's argument reduction (Sun Microsystems, 1993); `pow` and the modules carry
-//! what one f64 cannot hold as a sum of two. Errors: `exp`, `ln`, `log1p` below 1 ulp, `expm1` below 2, `pow`
-//! below 2; of all functions in the modules below 0.6, over the full range and with subnormals.
-//! `crates/learn/tests/math_golden.rs` holds them to that.
+//! They use only basic `f64` arithmetic, without libm or fused multiply-add, so the results are bit-for-bit identical
+//! on every machine and instruction set. The functions that kernels call (`exp`, `ln`, `log1p`, `sigmoid`) have no
+//! branches or lookup tables, so loops over them vectorize. The others serve SQL and favor accuracy.
+//!
+//! `exp` and `ln` follow fdlibm's argument reduction (Sun Microsystems, 1993). `pow` and the submodules use
+//! double-double arithmetic for extra precision.
+//!
+//! The error is below 1 ulp for `exp`, `ln` and `log1p`, below 2 ulp for `expm1` and `pow`, and below 0.6 ulp for all
+//! functions in the submodules. These bounds hold over the full range, including subnormals, and
+//! `crates/learn/tests/math_golden.rs` checks them.
 
 mod circular;
 mod double;
@@ -26,43 +30,44 @@ pub use root::cbrt;
 const LN2_HI: f64 = f64::from_bits(0x3fe6_2e42_fee0_0000);
 /// ln 2 − `LN2_HI`.
 const LN2_LO: f64 = f64::from_bits(0x3dea_39ef_3579_3c76);
-/// What is left of ln 2 after both parts.
+/// ln 2 − `LN2_HI` − `LN2_LO`.
 const LN2_LO_LO: f64 = 1.161_222_722_936_253_2e-26;
 /// log2(e).
 const LOG2_E: f64 = std::f64::consts::LOG2_E;
-/// 1.5 · 2^52: added and subtracted it rounds to the nearest integer, ties to even.
+/// 1.5 · 2^52. Adding and then subtracting it rounds to the nearest integer, with ties to even.
 const ROUND: f64 = 6_755_399_441_055_744.0;
 /// Bits of sqrt(1/2): mantissas are brought to [sqrt(1/2), sqrt(2)).
 const SQRT_HALF_BITS: u64 = 0x3fe6_a09e_667f_3bcd;
 const ONE_BITS: u64 = 0x3ff0_0000_0000_0000;
 const MANTISSA: u64 = 0x000f_ffff_ffff_ffff;
-/// 2^52 as bits: or-ing a small integer into it gives 2^52 + integer.
+/// The bits of 2^52. Combining them with a small integer `n` by bitwise OR gives 2^52 + n.
 const TWO52_BITS: u64 = 0x4330_0000_0000_0000;
 const TWO52: f64 = 4_503_599_627_370_496.0;
 /// 2^54 lifts subnormals into the normal range.
 const TWO54: f64 = 18_014_398_509_481_984.0;
 
-/// `a` where `condition`, else `b`: compiles to a blend.
+/// Returns `a` if `condition` holds, and `b` otherwise. Compiles to a blend instruction.
 #[inline(always)]
 fn select(condition: bool, a: f64, b: f64) -> f64 {
     if condition { a } else { b }
 }
 
-/// 2^n for a whole `n` in [−1022, 1023], by its bits.
+/// Returns 2^n for an integer `n` in [−1022, 1023] by constructing the exponent bits.
 #[inline(always)]
 fn exp2_whole(n: f64) -> f64 {
     // ROUND + 1023 + n holds the biased exponent in its low bits; the shift drops everything above.
     f64::from_bits((n + (ROUND + 1023.0)).to_bits() << 52)
 }
 
-/// x = n · ln 2 + hi − lo with n whole and |hi − lo| <= ln 2 / 2.
+/// Returns (n, hi, lo) such that x = n · ln 2 + hi − lo, where n is an integer and |hi − lo| <= ln 2 / 2.
 #[inline(always)]
 fn reduce(x: f64) -> (f64, f64, f64) {
     let n = (x * LOG2_E + ROUND) - ROUND;
     (n, x - n * LN2_HI, n * LN2_LO)
 }
 
-/// exp(r) − 1 − r for |r| <= 0.35: Taylor to r^13, remainder below 2^-57 of the result.
+/// Returns exp(r) − 1 − r for |r| <= 0.35, using the Taylor series up to r^13. The relative truncation error is below
+/// 2^-57.
 #[inline(always)]
 fn exp_tail(r: f64) -> f64 {
     let r2 = r * r;
@@ -77,13 +82,13 @@ fn exp_tail(r: f64) -> f64 {
     0.5 * r2 + (r * r2) * p
 }
 
-/// e^x. Overflows to infinity above 709.78, reaches 0 through the subnormals below −745.13.
+/// Returns e^x. Overflows to infinity above 709.78, and underflows gradually to reach 0 below −745.13.
 #[inline(always)]
 pub fn exp(x: f64) -> f64 {
     exp_sum(x, 0.0)
 }
 
-/// e^(x + low) for |low| far below |x|.
+/// Returns e^(x + low), where |low| is much smaller than |x|.
 #[inline(always)]
 fn exp_sum(x: f64, low: f64) -> f64 {
     let x = select(x > 710.0, 710.0, x);
@@ -91,7 +96,7 @@ fn exp_sum(x: f64, low: f64) -> f64 {
     let (n, hi, lo) = reduce(x);
     let lo = lo - low;
     let y = 1.0 + (hi + (exp_tail(hi - lo) - lo));
-    // Two factors, so that neither over- nor underflows before the result does.
+    // Apply 2^n as two factors, so that neither overflows or underflows before the result does.
     let half = (n * 0.5 + ROUND) - ROUND;
     y * exp2_whole(half) * exp2_whole(n - half)
 }
@@ -108,7 +113,7 @@ pub fn expm1(x: f64) -> f64 {
     select(x == 0.0, x, y)
 }
 
-/// x = 2^k · m with m in [sqrt(1/2), sqrt(2)); gives (k, m). Only for normal positive x.
+/// Returns (k, m) such that x = 2^k · m with m in [sqrt(1/2), sqrt(2)). `x` must be positive and normal.
 #[inline(always)]
 fn split(x: f64) -> (f64, f64) {
     let shifted = x.to_bits().wrapping_add(ONE_BITS - SQRT_HALF_BITS);
@@ -118,7 +123,7 @@ fn split(x: f64) -> (f64, f64) {
 
 /// fdlibm's R(s²): ln(1+f) = f − f²/2 + s (f²/2 + R), s = f / (2 + f).
 #[inline(always)]
-#[expect(clippy::excessive_precision, reason = "the digits of the source")]
+#[expect(clippy::excessive_precision, reason = "the constants are copied from fdlibm")]
 fn log_tail(s: f64) -> f64 {
     let z = s * s;
     let w = z * z;
@@ -129,7 +134,7 @@ fn log_tail(s: f64) -> f64 {
     even + odd
 }
 
-/// Natural logarithm: −inf at 0, NaN below.
+/// Returns the natural logarithm: −inf at 0, and NaN for negative arguments.
 #[inline(always)]
 pub fn ln(x: f64) -> f64 {
     let tiny = x < f64::MIN_POSITIVE;
@@ -144,12 +149,12 @@ pub fn ln(x: f64) -> f64 {
     select(x >= 0.0, y, f64::NAN)
 }
 
-/// ln(1 + x), accurate near 0: −inf at −1, NaN below.
+/// Returns ln(1 + x), accurately near 0. The result is −inf at −1, and NaN below that.
 #[inline(always)]
 pub fn log1p(x: f64) -> f64 {
     let u = 1.0 + x;
     let (k, m) = split(u);
-    // What 1 + x lost in rounding, as a correction of the logarithm.
+    // Correct the logarithm for the rounding error of 1 + x.
     let lost = select(k >= 2.0, 1.0 - (u - x), x - (u - 1.0)) / u;
     let near = x > -0.292_893_218_813_452_37 && x < 0.414_213_562_373_095_03;
     let k = select(near, 0.0, k);
@@ -180,7 +185,7 @@ pub fn log1pexp(x: f64) -> f64 {
 /// The sign bit.
 pub(crate) const SIGN: u64 = 1 << 63;
 
-/// What the logistic loss needs of a margin.
+/// The functions of a margin `s` that the logistic loss needs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Logistic {
     /// 1 / (1 + e^−s).
@@ -219,7 +224,7 @@ const LOG_FIT: [f64; 10] = [
     0.1616404561194353,
 ];
 
-/// c_0 + c_1 x + … + c_9 x⁹, by Estrin's scheme: short chains.
+/// Evaluates c_0 + c_1 x + … + c_9 x⁹ with Estrin's scheme, which has short dependency chains.
 #[inline(always)]
 fn polynomial(c: &[f64; 10], x: f64) -> f64 {
     let x2 = x * x;
@@ -229,11 +234,11 @@ fn polynomial(c: &[f64; 10], x: f64) -> f64 {
     low + x4 * (middle + x4 * (c[8] + x * c[9]))
 }
 
-/// Sigmoid, its slope and softplus of `s` at the cost of one exponential and one division; each within
-/// 4 ulp. What lies below e^−708 is taken for e^−708.
+/// Computes the sigmoid, its derivative and the softplus of `s` with one exponential and one division. Each is within 4
+/// ulp. e^−|s| is clamped to at least e^−708.
 #[inline(always)]
 pub(crate) fn logistic(s: f64) -> Logistic {
-    // e = e^−|s|: as in `exp`, but with a result that needs neither two factors nor an upper end.
+    // Compute e = e^−|s| as in `exp`. The result is normal and at most 1, so one scale factor and one clamp suffice.
     let x = f64::from_bits(s.to_bits() | SIGN);
     let x = select(x < -708.0, -708.0, x);
     let biased = x * LOG2_E + (ROUND + 1023.0);
@@ -250,7 +255,7 @@ pub(crate) fn logistic(s: f64) -> Logistic {
     Logistic { sigmoid: near * select(s >= 0.0, 1.0, e), slope: (e * near) * near, softplus: select(s > 0.0, s, 0.0) + tail }
 }
 
-/// a + b exactly, as (sum, rest).
+/// Returns a + b exactly, as (rounded sum, rounding error).
 #[inline(always)]
 pub(crate) fn two_sum(a: f64, b: f64) -> (f64, f64) {
     let s = a + b;
@@ -258,7 +263,7 @@ pub(crate) fn two_sum(a: f64, b: f64) -> (f64, f64) {
     (s, (a - (s - t)) + (b - t))
 }
 
-/// a · b exactly, as (product, rest): Dekker's, without FMA.
+/// Returns a · b exactly, as (rounded product, rounding error), using Dekker's algorithm without FMA.
 #[inline(always)]
 pub(crate) fn two_product(a: f64, b: f64) -> (f64, f64) {
     let cut = |x: f64| {
@@ -271,7 +276,8 @@ pub(crate) fn two_product(a: f64, b: f64) -> (f64, f64) {
     (p, ((ah * bh - p) + ah * bl + al * bh) + al * bl)
 }
 
-/// x = 2^k · m; gives k and ln m in double-double, to about 2^-68 relative. Only for positive finite x.
+/// Writes x as 2^k · m, and returns k and the double-double ln m, with a relative error of about 2^-68. `x` must be
+/// positive and finite.
 fn ln_parts(x: f64) -> (f64, f64, f64) {
     let tiny = x < f64::MIN_POSITIVE;
     let (k, m) = split(select(tiny, x * TWO54, x));
@@ -310,13 +316,14 @@ fn ln_double(x: f64) -> (f64, f64) {
     (high, rest)
 }
 
-/// Is `y` whole, and is it odd?
+/// Returns whether `y` is an integer, and whether it is an odd integer.
 fn parity(y: f64) -> (bool, bool) {
     let whole = y.floor() == y && y.is_finite();
     (whole, whole && y.abs() < 2.0 * TWO52 && (y.abs() * 0.5).floor() * 2.0 != y.abs())
 }
 
-/// x^y with the special cases of C99: pow(x, 0) = pow(1, y) = 1 even for NaN, a negative x needs a whole y.
+/// Returns x^y with the special cases of C99: pow(x, 0) = pow(1, y) = 1 even for NaN, and a negative x requires an
+/// integer y.
 pub fn pow(x: f64, y: f64) -> f64 {
     if y == 0.0 || x == 1.0 {
         return 1.0;
@@ -345,7 +352,7 @@ pub fn pow(x: f64, y: f64) -> f64 {
     if base == 1.0 {
         return sign;
     }
-    // Beyond 2^70 every base but 1 over- or underflows: the clamp keeps Dekker's products finite.
+    // For |y| > 2^70, every base except 1 overflows or underflows. Clamping keeps Dekker's products finite.
     let limit = 1_180_591_620_717_411_303_424.0;
     let y = y.clamp(-limit, limit);
     let (high, low) = ln_double(base);
@@ -368,7 +375,7 @@ mod tests {
         (a - b).abs() / ulp
     }
 
-    /// Points over `range`, evenly and by powers of two, from a fixed generator.
+    /// Returns uniformly distributed points in `low..high` from a fixed generator.
     fn points(low: f64, high: f64) -> Vec<f64> {
         let mut seed = 0x9e37_79b9_7f4a_7c15_u64;
         (0..200_000)
@@ -458,7 +465,7 @@ mod tests {
 
     #[test]
     fn known_answers() {
-        // Bits, so that a change of the numeric version cannot go unnoticed.
+        // Compare exact bits, so that a change that needs a new numeric version is noticed.
         assert_eq!(exp(1.0).to_bits(), 0x4005_bf0a_8b14_5769);
         assert_eq!(ln(10.0).to_bits(), 0x4002_6bb1_bbb5_5516);
         assert_eq!(sigmoid(0.0), 0.5);

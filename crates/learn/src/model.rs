@@ -1,5 +1,7 @@
-//! What learning leaves: models that score encoded shards. The bits of a prediction depend on the
-//! row and the model alone: not on the batch, the level or the machine.
+//! Fitted models, which score encoded shards.
+//!
+//! A prediction depends only on the row and the model. It is bit-for-bit identical for any batch size, SIMD instruction
+//! set and machine.
 
 mod linear;
 
@@ -23,10 +25,10 @@ use crate::trees::model::TreeModel;
 
 pub use linear::{LinearModel, SoftmaxModel};
 
-/// Makes the sum of all kinds: a line each.
+/// Defines the [`Model`] enum and its dispatch methods from one line per model kind.
 macro_rules! kinds {
     ($(#[doc = $doc:literal] $name:ident($kind:ty),)*) => {
-        /// Every kind: its name in [`Model`], and its comment there.
+        /// The variant name and doc comment of every kind of [`Model`].
         pub const KINDS: &[(&str, &str)] = &[$((stringify!($name), $doc),)*];
 
         /// A model of any kind.
@@ -37,14 +39,14 @@ macro_rules! kinds {
         }
 
         impl Model {
-            /// The name of its kind in [`KINDS`].
+            /// Returns the name of the model's kind in [`KINDS`].
             pub fn kind_name(&self) -> &'static str {
                 match self {
                     $(Model::$name(_) => stringify!($name),)*
                 }
             }
 
-            /// What the model says of itself.
+            /// Returns the model as a trait object.
             pub fn kind(&self) -> &dyn Kind {
                 match self {
                     $(Model::$name(model) => model,)*
@@ -57,76 +59,79 @@ macro_rules! kinds {
 kinds! {
     /// A generalized linear model.
     Linear(LinearModel),
-    /// A linear score for each class.
+    /// A multinomial logistic regression, with one linear score per class.
     Softmax(SoftmaxModel),
-    /// Trees whose leaves add up.
+    /// A decision tree or an ensemble of trees.
     Trees(TreeModel),
-    /// Trees of path lengths.
+    /// An isolation forest.
     Isolation(IsolationModel),
-    /// Centres of clusters.
+    /// K-means cluster centers.
     Clusters(ClusterModel),
-    /// Layers of a neural network.
+    /// A neural network (multilayer perceptron).
     Network(NetworkModel),
-    /// A model of two classes with a calibration or a threshold of its own.
+    /// A binary classifier with probability calibration or a custom decision threshold.
     Decided(DecidedModel),
     /// A regression model of a transformed target, whose predictions are converted back.
     Transformed(TransformedModel),
 }
 
-/// What a kind of model must say; everything else is the same for all.
+/// The behavior that each kind of model implements.
 pub trait Kind {
-    /// What it predicts.
+    /// Returns the model's task.
     fn task(&self) -> Task;
 
-    /// Whether it belongs to the schema.
+    /// Checks that the model matches the schema.
     ///
     /// # Errors
-    /// It does not, or is damaged.
+    /// Returns an error if it does not match, or if the model is corrupt.
     fn check(&self, schema: &Schema) -> Result<(), LearnError>;
 
-    /// Ready to score shards that follow the schema it was checked against: what is the same for all rows is computed once.
+    /// Creates a scorer for shards of the schema that the model was checked against. Work that is the same for all rows
+    /// is done once, here.
     fn open(&self, level: Level, schema: &Schema) -> Box<dyn Score>;
 
-    /// Coefficients by slot name on the scale of the columns before the schema's shift and scale, and the intercept. For display;
-    /// scoring never uses them. `None` for kinds that have none.
+    /// Returns the intercept and the coefficients by feature name, on the original scale of the columns, or `None` if
+    /// the model has none. They are for display only; scoring does not use them.
     fn raw_coefficients(&self, _schema: &Schema) -> Option<(Option<f64>, BTreeMap<String, f64>)> {
         None
     }
 
-    /// What each feature that is split on counts for, by its name. `None` for models without splits.
+    /// Returns the importance of each feature that is used in a split, by name, or `None` if the model has no splits.
     fn importances(&self, _schema: &Schema) -> Option<BTreeMap<String, Importance>> {
         None
     }
 
-    /// The centres of clusters by slot name, on the scale of the columns before the schema's shift and scale. For display. `None` for models
-    /// without clusters.
+    /// Returns the cluster centers by feature name, on the original scale of the columns, or `None` if the model has no
+    /// clusters. They are for display only.
     fn centres(&self, _schema: &Schema) -> Option<Vec<BTreeMap<String, f64>>> {
         None
     }
 
-    /// Predictions above it are anomalies; `None` for models that do not say.
+    /// Returns the score above which a row is an anomaly, or `None` if the model has no such threshold.
     fn threshold(&self) -> Option<f64> {
         None
     }
 }
 
-/// A model that was opened. Shared by threads.
+/// A model that is prepared for scoring. It can be shared between threads.
 pub trait Score: Send + Sync {
-    /// Scores of some rows of a shard before they become predictions, the shard's offsets included: [`Model::outputs`] for each row, row
-    /// after row. Of linear models these are linear predictors, of isolation forests mean path lengths.
+    /// Returns the raw scores of some rows of a shard, including the shard's offsets, with [`Model::output_count`]
+    /// values per row in row-major order. These are the linear predictors of a linear model, or the mean path lengths
+    /// of an isolation forest.
     ///
     /// # Panics
-    /// If the shard does not follow the schema: encoding makes both.
+    /// Panics if the shard does not match the schema. The encoder produces both, so they normally match.
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64>;
 
-    /// Turns such scores into predictions.
+    /// Converts raw scores to predictions in place, by applying the inverse link function.
     fn link(&self, scores: &mut [f64]);
 
-    /// The probability of the positive class, the mean, the probabilities of all classes in the order of the schema's classes, or the cluster and the
-    /// distance to its centre: [`Model::outputs`] for each row, row after row. A row with a missing value that the model cannot take is NaN.
+    /// Returns [`Model::output_count`] predictions per row, in row-major order. Depending on the task, these are the
+    /// mean, the probability of the positive class, the probabilities of all classes in schema order, or the cluster
+    /// and the distance to its center. A row with a missing value that the model cannot handle gets NaN.
     ///
     /// # Panics
-    /// As [`Score::margins`].
+    /// See [`ModelScorer::margins`].
     fn predict(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         let mut out = self.margins(shard, rows);
         self.link(&mut out);
@@ -134,32 +139,32 @@ pub trait Score: Send + Sync {
     }
 }
 
-/// What any learner leaves; a learner's own result may say more.
+/// The training result that all learners have in common. A learner's own result may have more fields.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Fitted {
     /// The model.
     pub model: Model,
-    /// Accepted steps of an optimizer, or trees.
+    /// The number of optimizer iterations, trees or epochs.
     pub iterations: u32,
-    /// Whether the fit ended where it should.
+    /// Whether training converged.
     pub converged: bool,
-    /// Weighted mean loss of the training rows, without penalties; absent where nothing is lost.
+    /// The weighted mean loss of the training rows, without penalties. It is absent for learners that have no loss.
     #[serde(default)]
     pub loss: Option<f64>,
-    /// What the user should know.
+    /// Warnings for the user.
     pub warnings: Vec<String>,
-    /// Of linear models what each feature adds to each score on average: [`crate::explain::linear::expected`].
+    /// For linear models, the mean contribution of each feature to each score. See [`crate::explain::linear`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expected: Vec<f64>,
 }
 
 impl Model {
-    /// What the model predicts.
+    /// Returns the model's task.
     pub fn task(&self) -> Task {
         self.kind().task()
     }
 
-    /// The model as it was trained, without calibration, threshold or target transform.
+    /// Returns the model as it was trained, without calibration, threshold or target transform.
     pub fn bare(&self) -> &Model {
         match self {
             Model::Decided(decided) => &decided.model,
@@ -168,12 +173,12 @@ impl Model {
         }
     }
 
-    /// The probability from which a row is predicted to be of the positive one of two classes.
+    /// Returns the probability from which a binary classifier predicts the positive class.
     pub fn cut(&self) -> f64 {
         if let Model::Decided(decided) = self { decided.threshold } else { EVEN }
     }
 
-    /// Numbers that a row is predicted as: one, a probability for each class, or a cluster and a distance.
+    /// Returns the number of predicted values per row: one, a probability per class, or a cluster and a distance.
     pub fn outputs(&self, schema: &Schema) -> usize {
         match self.task() {
             Task::Regression | Task::Binary | Task::Ranking | Task::Anomaly => 1,
@@ -182,40 +187,41 @@ impl Model {
         }
     }
 
-    /// Whether the model belongs to the schema.
+    /// Checks that the model matches the schema.
     ///
     /// # Errors
-    /// It does not, or is damaged.
+    /// Returns an error if it does not match, or if the model is corrupt.
     pub fn check(&self, schema: &Schema) -> Result<(), LearnError> {
         self.kind().check(schema)
     }
 
-    /// Ready to score at the widest level of this machine; see [`Kind::open`].
+    /// Creates a scorer that uses the best SIMD instruction set of this machine; see [`ModelKind::create_scorer`].
     pub fn open(&self, schema: &Schema) -> Box<dyn Score> {
         self.kind().open(Level::detect(), schema)
     }
 
-    /// Predictions of some rows of a shard by a model that is opened for them alone; see [`Score::predict`].
+    /// Predicts some rows of a shard with a temporary scorer; see [`ModelScorer::predict`].
     ///
     /// # Panics
-    /// If the shard does not follow the schema or the model does not ([`Model::check`]): encoding makes both.
+    /// Panics if the shard or the model ([`Model::check`]) does not match the schema.
     pub fn predict(&self, schema: &Schema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         self.open(schema).predict(shard, rows)
     }
 
-    /// Which of these predictions are anomalies; `None` for models that do not say.
+    /// Returns whether each prediction is an anomaly, or `None` if the model has no anomaly threshold.
     pub fn anomalies(&self, predictions: &[f64]) -> Option<Vec<bool>> {
         self.kind().threshold().map(|threshold| predictions.iter().map(|score| *score > threshold).collect())
     }
 
-    /// The text that is hashed: sorted keys, no spaces, every float as the 16 hex digits of its bits.
+    /// Returns the JSON from which the model's hash is computed: sorted keys, no spaces, and each float as the 16 hex
+    /// digits of its bits.
     pub fn canonical_json(&self) -> String {
         let value = serde_json::to_value(self).expect("a model is plain data");
         canonical_json(&value)
     }
 }
 
-/// The class that a row is predicted to have: the number of its greatest probability, of equal ones the first.
+/// Returns the index of the most probable class. Ties go to the first.
 pub fn likeliest(probabilities: &[f64]) -> usize {
     let mut best = 0;
     for (class, p) in probabilities.iter().enumerate() {
@@ -226,7 +232,7 @@ pub fn likeliest(probabilities: &[f64]) -> usize {
     best
 }
 
-/// Shift and scale of every slot of a schema; 0 and 1 where the column takes none.
+/// Returns the shift and scale of every feature index of a schema. They are 0 and 1 for non-numeric features.
 pub fn affine(schema: &Schema) -> (Vec<f64>, Vec<f64>) {
     let width = schema.width();
     let (mut shifts, mut scales) = (Vec::with_capacity(width), Vec::with_capacity(width));
@@ -241,8 +247,8 @@ pub fn affine(schema: &Schema) -> (Vec<f64>, Vec<f64>) {
     (shifts, scales)
 }
 
-/// Canonical text of a JSON value: keys sorted bytewise, no spaces, floats as `"f64:"` and 16 hex digits
-/// of their bits, whole numbers as they are.
+/// Returns the canonical form of a JSON value: keys sorted bytewise, no spaces, integers unchanged, and each float as
+/// `"f64:"` followed by the 16 hex digits of its bits.
 pub fn canonical_json(value: &Value) -> String {
     let mut out = String::new();
     write_canonical(value, &mut out);
@@ -288,7 +294,7 @@ mod tests {
     use crate::shard::{Column, Feature};
     use serde_json::json;
 
-    /// A numeric f32 and f64 column, categories and a sparse one.
+    /// Returns a schema, shard and model with f32, f64, categorical and sparse columns.
     fn mixed(rows: usize) -> (Schema, EncodedShard, Model) {
         let names = vec!["a".to_string(), "b".to_string()];
         let schema = Schema {

@@ -2,32 +2,32 @@
 //!
 //! Source: Austin Appleby's public-domain MurmurHash3_x86_32; scikit-learn `feature_extraction/_hashing_fast.pyx`.
 
-/// MurmurHash3_x86_32 of `bytes`.
+/// Returns the MurmurHash3_x86_32 hash of `bytes`.
 pub fn murmur3_32(bytes: &[u8], seed: u32) -> u32 {
     Prefix::empty(seed).then(bytes).finish()
 }
 
-/// What the hash knows of the beginning of a name: names that share it are hashed without being put together.
+/// The hash state after a prefix, so that names with a common prefix can be hashed without concatenating strings.
 #[derive(Debug, Clone, Copy)]
 pub struct Prefix {
-    /// Of the whole words of four bytes.
+    /// The hash of the complete four-byte words.
     hash: u32,
-    /// The bytes after them.
+    /// The remaining bytes, fewer than four.
     rest: u32,
     length: usize,
 }
 
 impl Prefix {
-    /// The beginning of feature names.
+    /// Hashes a prefix of feature names, with seed 0.
     pub fn new(bytes: &[u8]) -> Self {
         Self::empty(0).then(bytes)
     }
 
-    /// [`feature_slot`] of the name that goes on with `end`.
+    /// Returns the hash bucket and sign of the name that consists of this prefix followed by `end`.
     #[inline]
     pub fn slot(self, end: &[u8], slots: u32) -> (u32, f32) {
         let hash = self.then(end).finish() as i32;
-        // From a table: a branch would be guessed wrongly half of the time.
+        // Use a table lookup, because a branch would be mispredicted half of the time.
         (hash.unsigned_abs() % slots, [1.0, -1.0][usize::from(hash < 0)])
     }
 
@@ -53,7 +53,7 @@ impl Prefix {
 
     #[inline]
     fn finish(self) -> u32 {
-        // An empty rest changes nothing: 0 is scrambled to 0.
+        // No special case is needed for an empty remainder, because 0 scrambles to 0.
         finalize(self.hash ^ scramble(self.rest) ^ self.length as u32)
     }
 }
@@ -72,8 +72,10 @@ fn finalize(mut hash: u32) -> u32 {
     hash ^ hash >> 16
 }
 
-/// Slot and sign of a feature name: `h` is the signed murmur3-32 (seed 0), slot = |h| mod `slots`, sign = −1
-/// where h is negative, else 1. |i32::MIN| is 2³¹. `slots` is at least 1.
+/// Returns the hash bucket and sign of a feature name.
+///
+/// With `h` the signed murmur3-32 hash (seed 0), the bucket is |h| mod `buckets`, and the sign is −1 if `h` is negative
+/// and 1 otherwise. |i32::MIN| is 2³¹. `buckets` must be at least 1.
 pub fn feature_slot(name: &[u8], slots: u32) -> (u32, f32) {
     Prefix::empty(0).slot(name, slots)
 }

@@ -1,6 +1,6 @@
 //! Number formatting for messages and reports: counts, sizes and percentages, independent of the locale.
 
-/// A count with thousands separated: `1,234,567`.
+/// Formats a count with thousands separators: `1,234,567`.
 pub fn count(n: u64) -> String {
     let digits = n.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -13,7 +13,7 @@ pub fn count(n: u64) -> String {
     text
 }
 
-/// A size in bytes with one decimal: `13.5 MiB`.
+/// Formats a size in binary units with one decimal: `13.5 MiB`.
 pub fn bytes(n: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if n < 1_024 {
@@ -28,7 +28,7 @@ pub fn bytes(n: u64) -> String {
     format!("{value:.1} {}", UNITS[unit])
 }
 
-/// A share of one as a percentage with two digits that count: `0.32 %`, `3.0 %`, `47 %`.
+/// Formats a fraction as a percentage with about two significant digits: `0.32 %`, `3.0 %`, `47 %`.
 pub fn percent(share: f64) -> String {
     let p = share * 100.0;
     match p.abs() {

@@ -2,7 +2,8 @@
 
 use rayon::prelude::*;
 
-/// Maps independent items and keeps their order. With `is_large` they are spread over the pool that the caller runs in.
+/// Maps independent items, preserving their order. If `is_large` is true, the work is spread over the caller's Rayon
+/// pool.
 pub(crate) fn map_in_pool<T: Send, U: Send>(items: Vec<T>, is_large: bool, map: impl Fn(T) -> U + Send + Sync) -> Vec<U> {
     let has_threads = || rayon::current_thread_index().is_some() && rayon::current_num_threads() > 1;
     if is_large && items.len() > 1 && has_threads() {

@@ -1,5 +1,7 @@
-//! What is known of a parameter: one row, from which its reading, the JSON Schema of job files, `sheaf algorithms`, `sheaf
-//! steps` and the reference in docs/ are made.
+//! Parameter descriptions. One row of a table describes each parameter.
+//!
+//! Parsing, the JSON Schema of job files, the output of `sheaf algorithms` and `sheaf steps`, and the reference page in
+//! docs/ are all derived from these tables.
 
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::ops::RangeBounds as _;
@@ -8,70 +10,71 @@ use serde_json::{Value, json};
 
 use crate::suggest::folded;
 
-/// What a value may be.
+/// The type and allowed values of a parameter.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Range {
-    /// A finite number between two ends.
+    /// A finite number within two bounds.
     Number(Bound<f64>, Bound<f64>),
-    /// A whole number between two ends, both included.
+    /// An integer within two inclusive bounds.
     Whole(u64, u64),
     /// True or false.
     Flag,
-    /// One of some words.
+    /// One of a list of keywords.
     Word(&'static [&'static str]),
-    /// One or several of some words.
+    /// One or more of a list of keywords.
     Words(&'static [&'static str]),
-    /// Text: what it says.
+    /// A non-empty string. The field describes it for messages.
     Text(&'static str),
-    /// SQL, taken as it stands.
+    /// SQL, which is passed on unchanged.
     Sql,
-    /// Text, a number or a truth value.
+    /// A string, a number or a Boolean.
     Scalar,
     /// Columns: names, `*`, `prefix_*` and `-name`.
     Columns,
-    /// Anything else: how it is written, and its JSON Schema.
+    /// Any other type, given by its description and its JSON Schema.
     Other(&'static str, &'static str),
 }
 
-/// Text that names something.
+/// A name.
 pub const NAME: Range = Range::Text("a name");
-/// Any number from 0 on.
+/// A non-negative number.
 pub const FROM_0: Range = Range::Number(Included(0.0), Unbounded);
-/// Any number above 0.
+/// A positive number.
 pub const ABOVE_0: Range = Range::Number(Excluded(0.0), Unbounded);
-/// A share that is not nothing.
+/// A fraction in (0, 1].
 pub const SHARE: Range = Range::Number(Excluded(0.0), Included(1.0));
-/// Nothing, all, or a part.
+/// A fraction in [0, 1].
 pub const PART: Range = Range::Number(Included(0.0), Included(1.0));
-/// How many: at least one.
+/// A positive integer.
 pub const COUNT: Range = Range::Whole(1, MOST);
-/// Whole numbers up to this have no limit that people meet.
+/// An integer range that ends at or above this value is described as having no upper limit.
 const MOST: u64 = u32::MAX as u64;
 
 impl Range {
-    /// The value in words: `a number above 0`.
+    /// Describes the allowed values, for example `a number above 0`.
     pub fn expected(&self) -> String {
         match self {
             Range::Number(Included(least), Unbounded) => format!("a number at or above {least}"),
             Range::Number(Excluded(least), Unbounded) => format!("a number above {least}"),
             Range::Number(Included(least), Included(most)) => format!("a number from {least} to {most}"),
-            Range::Number(Excluded(least), Included(most)) => format!("a number above {least}, at most {most}"),
-            Range::Number(Excluded(least), Excluded(most)) => format!("a number between {least} and {most}"),
+            Range::Number(Excluded(least), Included(most)) => format!("a number above {least} and at most {most}"),
+            Range::Number(Excluded(least), Excluded(most)) => format!("a number strictly between {least} and {most}"),
             Range::Number(..) => "a finite number".into(),
-            Range::Whole(least, MOST..) => format!("a whole number from {least} on"),
-            Range::Whole(least, most) => format!("a whole number from {least} to {most}"),
+            Range::Whole(least, MOST..) => format!("an integer of at least {least}"),
+            Range::Whole(least, most) => format!("an integer from {least} to {most}"),
             Range::Flag => "true or false".into(),
             Range::Word(words) => format!("one of {}", words.join(", ")),
             Range::Words(words) => format!("any of {}", words.join(", ")),
             Range::Text(what) => (*what).into(),
             Range::Sql => "SQL".into(),
-            Range::Scalar => "text, a number, true or false".into(),
+            Range::Scalar => "a string, a number, true or false".into(),
             Range::Columns => "columns".into(),
             Range::Other(written, _) => (*written).into(),
         }
     }
 
-    /// Whether a value lies in it. What [`Range::Other`] holds, its reader knows.
+    /// Returns whether a value is allowed. Columns and [`ParameterRange::Other`] values are validated by their own
+    /// parsers instead.
     pub fn holds(&self, value: &Value) -> bool {
         let one_of = |words: &[&str], value: &Value| value.as_str().is_some_and(|word| words.contains(&word));
         match self {
@@ -89,10 +92,10 @@ impl Range {
         }
     }
 
-    /// Its JSON Schema.
+    /// Returns the JSON Schema of the allowed values.
     ///
     /// # Panics
-    /// A row of a table holds a schema that is no JSON: a test goes over all.
+    /// Panics if a parameter table contains a schema that is not valid JSON. A test checks all of them.
     pub fn schema(&self) -> Value {
         let several = |one: Value| {
             let list = json!({"type": "array", "items": one, "minItems": 1, "uniqueItems": true});
@@ -123,19 +126,19 @@ impl Range {
     }
 }
 
-/// What a parameter is where it is not written.
+/// The default of a parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unsaid {
-    /// This, as it would be written.
+    /// A fixed value, as it would be written in a job file.
     Is(&'static str),
-    /// In words: it depends on something else, or there is none.
+    /// A description of a default that depends on other settings, or of its absence.
     Depends(&'static str),
-    /// It must be written.
+    /// There is no default; the parameter is required.
     Needed,
 }
 
 impl Unsaid {
-    /// The value, if there is one that does not depend on anything.
+    /// Returns the default value, if it is fixed.
     pub fn value(&self) -> Option<Value> {
         match self {
             Unsaid::Is(text) => Some(serde_json::from_str(text).unwrap_or_else(|_| Value::from(*text))),
@@ -143,50 +146,50 @@ impl Unsaid {
         }
     }
 
-    /// For people.
+    /// Describes the default for help and documentation.
     pub fn words(&self) -> &'static str {
         match self {
             Unsaid::Is(text) | Unsaid::Depends(text) => text,
-            Unsaid::Needed => "must be said",
+            Unsaid::Needed => "required",
         }
     }
 }
 
-/// What is known of a parameter.
+/// The description of a parameter.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Param {
     /// Name in a job file.
     pub name: &'static str,
-    /// What it may be.
+    /// The allowed values.
     pub range: Range,
-    /// What it is where it is not written.
+    /// The default.
     pub unsaid: Unsaid,
-    /// A sentence: what it does.
+    /// A one-sentence description, for help and documentation.
     pub doc: &'static str,
-    /// What other tools call the same thing: taken for it, with a note.
+    /// Other libraries' names for the same parameter. Job files accept them, with a note.
     pub same: &'static [&'static str],
 }
 
-/// A row of a table.
+/// Creates a row of a parameter table.
 pub const fn row(name: &'static str, range: Range, unsaid: Unsaid, doc: &'static str) -> Param {
     Param { name, range, unsaid, doc, same: &[] }
 }
 
 impl Param {
-    /// The same with what other tools call it.
+    /// Sets the names that other libraries use for this parameter.
     #[must_use]
     pub const fn same(mut self, names: &'static [&'static str]) -> Self {
         self.same = names;
         self
     }
 
-    /// Whether another tool's name, or another spelling, means this.
+    /// Returns whether `name` is this parameter's name or one of its aliases, ignoring case and separators.
     pub fn is_called(&self, name: &str) -> bool {
         let name = folded(name);
         std::iter::once(&self.name).chain(self.same).any(|known| folded(known) == name)
     }
 
-    /// Its JSON Schema, with what it does and what it is where it is not written.
+    /// Returns the parameter's JSON Schema, including its description and default.
     pub fn schema(&self) -> Value {
         let mut schema = self.range.schema();
         schema["description"] = self.doc.into();
@@ -197,12 +200,12 @@ impl Param {
     }
 }
 
-/// JSON Schema of the rows by name; other tools' names stand there too, as what one should not write.
+/// Returns the JSON Schema `properties` of a parameter table. Aliases are included and marked as deprecated.
 pub fn properties(rows: &[Param]) -> serde_json::Map<String, Value> {
     let mut all = serde_json::Map::new();
     for row in rows {
         all.extend(row.same.iter().map(|name| {
-            let schema = json!({"deprecated": true, "description": format!("write `{}`", row.name)});
+            let schema = json!({"deprecated": true, "description": format!("use `{}` instead", row.name)});
             ((*name).to_owned(), schema)
         }));
     }
@@ -222,13 +225,13 @@ mod tests {
             outside.iter().for_each(|value| assert!(!range.holds(value), "{value} is not {words}"));
         };
         check(FROM_0, &[json!(0), json!(1.5)], &[json!(-1), json!("1"), json!(null)], "a number at or above 0");
-        check(SHARE, &[json!(1), json!(0.1)], &[json!(0), json!(1.1)], "a number above 0, at most 1");
+        check(SHARE, &[json!(1), json!(0.1)], &[json!(0), json!(1.1)], "a number above 0 and at most 1");
         check(PART, &[json!(0), json!(1)], &[json!(1.1)], "a number from 0 to 1");
-        check(COUNT, &[json!(1)], &[json!(0), json!(1.5), json!(1u64 << 33)], "a whole number from 1 on");
-        check(Range::Whole(2, 9), &[json!(9)], &[json!(10)], "a whole number from 2 to 9");
+        check(COUNT, &[json!(1)], &[json!(0), json!(1.5), json!(1u64 << 33)], "an integer of at least 1");
+        check(Range::Whole(2, 9), &[json!(9)], &[json!(10)], "an integer from 2 to 9");
         check(Range::Word(&["a", "b"]), &[json!("a")], &[json!("c"), json!(["a"])], "one of a, b");
         check(Range::Words(&["a", "b"]), &[json!("a"), json!(["a", "b"])], &[json!([]), json!(["c"])], "any of a, b");
-        check(Range::Scalar, &[json!("x"), json!(false)], &[json!({})], "text, a number, true or false");
+        check(Range::Scalar, &[json!("x"), json!(false)], &[json!({})], "a string, a number, true or false");
     }
 
     #[test]

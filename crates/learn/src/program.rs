@@ -1,5 +1,8 @@
-//! Algorithms behind bytes: what coordinator and worker hold, whatever the algorithm is.
-//! [`ProgramSpec`] is data (it travels and is journalled); [`ProgramSpec::build`] gives the code.
+//! Type-erased distributed algorithms, called programs. The coordinator and the workers run any algorithm through this
+//! interface.
+//!
+//! A [`ProgramSpec`] is plain data that is sent to workers and written to the journal. [`ProgramSpec::build`] turns it
+//! into a [`DistributedProgram`].
 
 pub mod elementwise;
 pub mod reduce_scatter;
@@ -28,21 +31,21 @@ pub struct ProgramSpec {
 }
 
 impl ProgramSpec {
-    /// Looks the program up and checks its parameters.
+    /// Looks the program up in the registry, validates its parameters and builds it.
     pub fn build(&self) -> Result<Box<dyn Program>, LearnError> {
         crate::registry::build(self)
     }
 
-    /// [`ProgramSpec::build`] with kernels at a given level: other speed, same bits.
+    /// Like [`ProgramSpec::build`], but with a given SIMD instruction set. This affects only speed, not results.
     pub fn build_at(&self, level: crate::kernels::Level) -> Result<Box<dyn Program>, LearnError> {
         crate::registry::build_at(self, level)
     }
 }
 
-/// What a worker keeps for one shard between steps.
+/// The type-erased state that a worker keeps for one shard between steps.
 pub type Local = Box<dyn Any + Send>;
 
-/// What a coordinator holds between updates, in the algorithm's own type.
+/// The type-erased state that the coordinator holds between updates.
 pub struct State(Box<dyn Any + Send>);
 
 impl State {
@@ -57,27 +60,27 @@ impl std::fmt::Debug for State {
     }
 }
 
-/// The chapters of a program as far as a process has them, decoded. They only grow.
+/// The decoded broadcast variables of a program that this process has received. The list is append-only.
 pub struct Chapters {
     values: Box<dyn Any + Send + Sync>,
     len: usize,
 }
 
 impl Chapters {
-    /// How many there are.
+    /// Returns the number of variables.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no variables.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The first `count`, in the algorithm's own type.
+    /// Returns the first `count` variables in the algorithm's own type.
     fn first<C: 'static>(&self, count: usize) -> Result<&[C], LearnError> {
-        let values = self.values.downcast_ref::<Vec<C>>().ok_or_else(|| foreign("list of chapters"))?;
-        let missing = || LearnError::Data(format!("a step needs {count} chapters, {} are there", values.len()));
+        let values = self.values.downcast_ref::<Vec<C>>().ok_or_else(|| foreign("list of broadcast variables"))?;
+        let missing = || LearnError::Data(format!("the step needs {count} broadcast variables, but only {} have been received", values.len()));
         values.get(..count).ok_or_else(missing)
     }
 }
@@ -89,11 +92,10 @@ impl std::fmt::Debug for Chapters {
 }
 
 fn foreign(what: &str) -> LearnError {
-    LearnError::Data(format!("a {what} is of another program than the step"))
+    LearnError::Data(format!("the {what} belongs to a different program than the step"))
 }
 
-/// What shards contribute to a step, in the algorithm's own type: it is merged as it is and becomes bytes
-/// only where it leaves the process.
+/// A type-erased partial result. It is merged in the algorithm's own type, and encoded only when it leaves the process.
 pub struct Partial {
     value: Box<dyn Any + Send>,
     encode: fn(&dyn Any) -> Vec<u8>,
@@ -108,18 +110,18 @@ impl Partial {
         Self { value: Box::new(value), encode, settle }
     }
 
-    /// The partial as bytes, of use no more in any other way: cheaper than [`Partial::encode`].
+    /// Consumes and encodes the partial. This is cheaper than [`ErasedPartial::encode`].
     pub fn into_bytes(mut self) -> Vec<u8> {
         (self.settle)(self.value.as_mut());
         self.encode()
     }
 
-    /// The partial as bytes; equal partials have equal bytes.
+    /// Encodes the partial. Equal partials have equal bytes.
     pub fn encode(&self) -> Vec<u8> {
         (self.encode)(self.value.as_ref())
     }
 
-    /// The partial as its own type; one of another program is malformed.
+    /// Converts the partial to its concrete type. Fails if it belongs to a different program.
     fn typed<P: 'static>(self) -> Result<P, LearnError> {
         self.value.downcast::<P>().map(|value| *value).map_err(|_| foreign("partial"))
     }
@@ -137,71 +139,72 @@ impl std::fmt::Debug for Partial {
     }
 }
 
-/// An [`Algorithm`] with its types hidden: messages, chapters and what crosses a process are bytes.
+/// A [`DistributedAlgorithm`] with its types erased. Step inputs, broadcast variables and everything else that leaves a
+/// process are bytes.
 pub trait Program: Send + Sync {
-    /// The state before the first step.
+    /// Returns the state before the first step.
     fn start(&self) -> Result<State, LearnError>;
-    /// The state as bytes: a checkpoint.
+    /// Encodes the state as a checkpoint.
     fn save(&self, state: &State) -> Result<Vec<u8>, LearnError>;
-    /// A state from a checkpoint.
+    /// Restores the state from a checkpoint.
     fn load(&self, checkpoint: &[u8]) -> Result<State, LearnError>;
-    /// How partials become a total.
+    /// Returns the strategy for merging partials.
     fn exchange(&self) -> Exchange;
-    /// See [`Algorithm::exchanger`].
+    /// See [`DistributedAlgorithm::as_reduce_scatter`].
     fn exchanger(&self) -> Option<&dyn ErasedReduceScatter> {
         None
     }
-    /// What a step broadcasts.
+    /// Returns the encoded input of the next step.
     fn message(&self, state: &State) -> Result<Vec<u8>, LearnError>;
-    /// Returns the shards that take part in the step of a message; see [`Algorithm::active_shards`].
+    /// Returns the shards that take part in a step; see [`DistributedAlgorithm::active_shards`].
     fn active_shards(&self, _message: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
         Ok(None)
     }
-    /// A chapter by its number; the first `None` ends them.
+    /// Returns an encoded broadcast variable by index. The first `None` marks the end of the list.
     fn chapter(&self, state: &State, index: usize) -> Result<Option<Vec<u8>>, LearnError>;
-    /// No chapters yet.
+    /// Returns an empty list of broadcast variables.
     fn chapters(&self) -> Chapters;
-    /// Decodes the next chapter, once for all steps.
+    /// Decodes the next broadcast variable and appends it to the list, for use in all later steps.
     fn append(&self, chapters: &mut Chapters, chapter: &[u8]) -> Result<(), LearnError>;
-    /// Decodes a message once for many shards. It goes with the first `count` chapters.
+    /// Decodes a step input once, for use on many shards. The step sees the first `count` broadcast variables.
     fn open<'a>(&'a self, chapters: &'a Chapters, count: usize, message: &[u8]) -> Result<Box<dyn Step + 'a>, LearnError>;
-    /// A local before the first step.
+    /// Returns an empty shard state.
     fn local(&self) -> Local;
-    /// A partial from its bytes.
+    /// Decodes a partial.
     fn read(&self, partial: &[u8]) -> Result<Partial, LearnError>;
-    /// Merges two neighbours, the left one first.
+    /// Merges two partials that are neighbors in the reduction tree.
     fn merge(&self, left: Partial, right: Partial) -> Result<Partial, LearnError>;
-    /// Takes in the total. After an error the state is of no use.
+    /// Updates the state from the total of a step. After an error, the state must be discarded.
     fn update(&self, state: &mut State, total: Option<Partial>) -> Result<Progress, LearnError>;
-    /// How the run goes.
+    /// Returns the progress metrics.
     fn report(&self, state: &State) -> Result<Vec<Report>, LearnError>;
-    /// The result as JSON (floats keep their bits: `float_roundtrip`).
+    /// Returns the result as JSON. The `float_roundtrip` feature of `serde_json` preserves the bits of floats.
     fn finish(&self, state: State) -> Result<Value, LearnError>;
 }
 
-/// One step on a worker: the message is decoded, shards come one by one, from any thread.
+/// One step on a worker, with its input decoded. Any thread may call it, with one shard at a time.
 pub trait Step: Send + Sync {
-    /// The shard's partial. Brings `local` up to date first.
+    /// Brings the shard state up to date, and computes the shard's partial.
     fn partial(&self, shard: &EncodedShard, local: &mut Local) -> Option<Partial>;
-    /// Adds the shard's partial to `total`, for programs of [`Exchange::Sum`]. Brings `local` up to date first.
+    /// Brings the shard state up to date, and adds the shard's partial to `total`. Used with [`MergeStrategy::Sum`].
     fn accumulate(&self, shard: &EncodedShard, local: &mut Local, total: &mut Option<Partial>) -> Result<(), LearnError>;
-    /// Whether the partial needs the shard's columns, or `local` stands for them.
+    /// Returns whether the step needs the shard's columns, or whether the shard state replaces them.
     fn reads_columns(&self, local: &Local) -> bool;
-    /// Bytes that `local` holds, about.
+    /// Returns the approximate heap size of a shard state.
     fn local_bytes(&self, local: &Local) -> usize;
     /// Returns the sections in which `local` is spilled, or `None` if it is recomputed instead.
     fn save_local<'l>(&self, _local: &'l Local) -> Option<Vec<StateSection<'l>>> {
         None
     }
-    /// Restores a local from the sections of [`Step::save_local`].
+    /// Restores a shard state from the sections of [`ProgramStep::save_shard_state`].
     fn load_local(&self, _source: &mut dyn SectionSource) -> Result<Local, LearnError> {
         Err(foreign("spilled state"))
     }
-    /// Bytes of a total, about; 0 where they are few.
+    /// Returns the approximate size of the step's total, or 0 if it is negligible.
     fn sum_bytes(&self) -> usize;
 }
 
-/// Wraps an algorithm.
+/// Adapts a [`DistributedAlgorithm`] to the [`DistributedProgram`] interface.
 pub struct Erased<A>(pub A);
 
 struct ErasedStep<'a, A: Algorithm> {
@@ -211,7 +214,8 @@ struct ErasedStep<'a, A: Algorithm> {
 }
 
 impl<A: Algorithm> ErasedStep<'_, A> {
-    /// The local in its own type, brought up to date; one of another program starts from empty.
+    /// Brings the shard state up to date and returns it in its concrete type. A state of a different program is reset
+    /// first.
     fn advanced<'l>(&self, shard: &EncodedShard, local: &'l mut Local) -> &'l A::Local {
         if !local.is::<A::Local>() {
             *local = Box::new(A::Local::default());
@@ -222,13 +226,13 @@ impl<A: Algorithm> ErasedStep<'_, A> {
     }
 }
 
-/// Bytes of a value.
+/// Encodes a value with postcard.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     // postcard fails only on types that it cannot express (unknown lengths), which no program here has.
     postcard::to_stdvec(value).expect("wire types have known lengths")
 }
 
-/// Value of bytes.
+/// Decodes a value with postcard. `what` names it in the error.
 pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, LearnError> {
     postcard::from_bytes(bytes).map_err(|source| LearnError::Malformed { what, source })
 }
@@ -306,7 +310,7 @@ impl<A: Algorithm> Program for Erased<A> {
     }
 
     fn append(&self, chapters: &mut Chapters, chapter: &[u8]) -> Result<(), LearnError> {
-        let values = chapters.values.downcast_mut::<Vec<A::Chapter>>().ok_or_else(|| foreign("list of chapters"))?;
+        let values = chapters.values.downcast_mut::<Vec<A::Chapter>>().ok_or_else(|| foreign("list of broadcast variables"))?;
         values.push(decode("chapter", chapter)?);
         chapters.len = values.len();
         Ok(())
@@ -344,11 +348,11 @@ impl<A: Algorithm> Program for Erased<A> {
     fn finish(&self, state: State) -> Result<Value, LearnError> {
         let state = state.0.downcast::<A::State>().map_err(|_| foreign("state"))?;
         let output = self.0.finish(*state)?;
-        serde_json::to_value(output).map_err(|e| LearnError::Data(format!("result cannot be written: {e}")))
+        serde_json::to_value(output).map_err(|e| LearnError::Data(format!("cannot serialize the result: {e}")))
     }
 }
 
-/// The chapters of a state from number `from` on.
+/// Returns the encoded broadcast variables of a state, starting at index `from`.
 pub fn chapters_from(program: &dyn Program, state: &State, from: usize) -> Result<Vec<Vec<u8>>, LearnError> {
     let mut out = Vec::new();
     while let Some(chapter) = program.chapter(state, from + out.len())? {
@@ -357,7 +361,7 @@ pub fn chapters_from(program: &dyn Program, state: &State, from: usize) -> Resul
     Ok(out)
 }
 
-/// Decodes the chapters of a state that `chapters` lacks; gives how many the state has.
+/// Appends the state's new broadcast variables to `variables`, and returns their total number.
 pub fn catch_up(program: &dyn Program, state: &State, chapters: &mut Chapters) -> Result<usize, LearnError> {
     for chapter in chapters_from(program, state, chapters.len())? {
         program.append(chapters, &chapter)?;
@@ -365,7 +369,7 @@ pub fn catch_up(program: &dyn Program, state: &State, chapters: &mut Chapters) -
     Ok(chapters.len())
 }
 
-/// Calls `with` with no more of the shard than the step reads.
+/// Calls `with` on the shard, without its columns if the step does not read them.
 fn lean<T>(step: &dyn Step, shard: &EncodedShard, local: &mut Local, with: impl FnOnce(&EncodedShard, &mut Local) -> T) -> T {
     if step.reads_columns(local) {
         return with(shard, local);
@@ -373,7 +377,7 @@ fn lean<T>(step: &dyn Step, shard: &EncodedShard, local: &mut Local, with: impl 
     with(&EncodedShard { columns: Vec::new(), ..shard.clone() }, local)
 }
 
-/// The total of a step over all shards: along the fixed tree, or added up.
+/// Computes the total of a step over all shards, using the program's merge strategy.
 fn total(
     program: &dyn Program,
     step: &dyn Step,
@@ -396,7 +400,8 @@ fn total(
     }
 }
 
-/// Runs a program over shards in one process, along the fixed tree: tests, benches and oracles.
+/// Runs a program over shards in a single process, with the same merge order as a cluster. Tests and benchmarks use it,
+/// also as a reference.
 pub fn run(program: &dyn Program, shards: &[EncodedShard]) -> Result<Value, LearnError> {
     let mut state = program.start()?;
     let mut chapters = program.chapters();

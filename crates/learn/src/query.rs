@@ -1,42 +1,44 @@
-//! Rows of a query: where they stand, the order that scores put them in, and how good that order is. Labels are whole
-//! numbers from 0 to [`MOST_LABEL`]; a row is relevant if its label is above 0. A query without a relevant row is in
-//! order whatever its scores are: every measure of it is 1, as in LightGBM.
+//! Query groups for learning to rank: finds the rows of each query, ranks them by score, and computes NDCG, average
+//! precision, reciprocal rank and recall.
+//!
+//! Relevance labels are integers from 0 to [`MAX_RELEVANCE_LABEL`], and a row is relevant if its label is positive. As
+//! in LightGBM, every metric is 1 for a query without relevant rows.
 
 use std::ops::Range;
 use std::sync::LazyLock;
 
 use crate::math;
 
-/// Highest label: gains are 2^label − 1 and stay exact.
+/// The highest relevance label. Gains are 2^label − 1, which is exact up to this label.
 pub const MOST_LABEL: u32 = 31;
 
-/// Discounts of the first ranks.
+/// Precomputed discounts of the first ranks.
 static DISCOUNTS: LazyLock<Vec<f64>> = LazyLock::new(|| (0..1024).map(compute_discount).collect());
 
 fn compute_discount(rank: usize) -> f64 {
     1.0 / math::log2(rank as f64 + 2.0)
 }
 
-/// What a gain at a rank (from 0) counts: 1 / log2(rank + 2). Source: K. Järvelin and J. Kekäläinen (2002), "Cumulated
+/// Returns the discount 1 / log2(rank + 2) of a 0-based rank. Source: K. Järvelin and J. Kekäläinen (2002), "Cumulated
 /// gain-based evaluation of IR techniques".
 pub fn discount(rank: usize) -> f64 {
     DISCOUNTS.get(rank).copied().unwrap_or_else(|| compute_discount(rank))
 }
 
-/// 2^label − 1.
+/// Returns the gain of a relevance label, 2^label − 1.
 pub fn gain(label: f64) -> f64 {
     ((1u64 << (label as u32).min(MOST_LABEL)) - 1) as f64
 }
 
-/// Whether a target is a label that is at most `most`.
+/// Returns true if `target` is an integer from 0 to `max_label`.
 pub fn is_label(target: f64, most: u32) -> bool {
     target >= 0.0 && target <= f64::from(most) && target == (target as u32) as f64
 }
 
-/// Rows of each query among some rows: rows of a query stand side by side.
+/// Returns the row range of each query within `rows`. The rows of a query are contiguous.
 ///
 /// # Panics
-/// If the rows are not all there.
+/// Panics if `rows` is out of bounds.
 pub fn runs(query: &[u32], rows: Range<usize>) -> impl Iterator<Item = Range<usize>> + '_ {
     let mut start = rows.start;
     query[rows].chunk_by(|a, b| a == b).map(move |run| {
@@ -46,39 +48,39 @@ pub fn runs(query: &[u32], rows: Range<usize>) -> impl Iterator<Item = Range<usi
     })
 }
 
-/// Weight of a query: the mean of its rows', as in LightGBM.
+/// Returns the weight of a query, which is the mean of its row weights, as in LightGBM.
 pub fn weight(rows: Option<&[f64]>) -> f64 {
     rows.map_or(1.0, |w| w.iter().sum::<f64>() / w.len() as f64)
 }
 
-/// Puts the numbers of rows into `order` by falling score. Rows of one score stay in their canonical order, which is that
-/// of a hash and favours none.
+/// Fills `order` with the row indices in descending order of score. Ties keep their canonical order, which comes from a
+/// hash and is therefore unbiased.
 pub fn order(scores: &[f64], order: &mut Vec<u32>) {
     order.clear();
     order.extend(0..scores.len() as u32);
-    // −0 and 0 are one score.
+    // Adding 0.0 turns −0.0 into 0.0, so that the two tie.
     let score = |row: &u32| scores[*row as usize] + 0.0;
     order.sort_by(|a, b| score(b).total_cmp(&score(a)));
 }
 
-/// Labels of a query by rank.
+/// The relevance labels of one query in ranked order. It can be reused across queries to avoid allocations.
 #[derive(Debug, Default)]
 pub struct Ranked {
-    /// In the order of the scores.
+    /// The labels in descending order of score.
     labels: Vec<f64>,
-    /// Falling.
+    /// The labels in descending order, which is the ideal ranking.
     best: Vec<f64>,
     relevant: usize,
     order: Vec<u32>,
 }
 
 impl Ranked {
-    /// Ranks the rows of a query.
+    /// Ranks the rows of a query by score.
     ///
     /// # Panics
-    /// If there is not a label for each score.
+    /// Panics if `scores` and `labels` have different lengths.
     pub fn rank(&mut self, scores: &[f64], labels: &[f64]) {
-        assert_eq!(scores.len(), labels.len(), "a label for each score");
+        assert_eq!(scores.len(), labels.len(), "expected one label per score");
         order(scores, &mut self.order);
         self.labels.clear();
         self.labels.extend(self.order.iter().map(|&row| labels[row as usize]));
@@ -88,13 +90,13 @@ impl Ranked {
         self.relevant = labels.iter().filter(|label| **label > 0.0).count();
     }
 
-    /// Normalised discounted cumulative gain of the first `at` ranks.
+    /// Returns the normalized discounted cumulative gain of the top `k` rows.
     pub fn ndcg(&self, at: usize) -> f64 {
         if self.relevant == 0 { 1.0 } else { dcg(&self.labels, at) / dcg(&self.best, at) }
     }
 
-    /// Average precision of the first `at` ranks: the mean precision at the ranks of relevant rows, as many as could
-    /// stand there.
+    /// Returns the average precision of the top `k` rows: the sum of the precisions at the relevant rows, divided by
+    /// the smaller of `k` and the number of relevant rows.
     pub fn average_precision(&self, at: usize) -> f64 {
         if self.relevant == 0 {
             return 1.0;
@@ -109,12 +111,12 @@ impl Ranked {
         sum / self.relevant.min(at) as f64
     }
 
-    /// 1 / rank (from 1) of the first relevant row.
+    /// Returns the reciprocal of the 1-based rank of the first relevant row.
     pub fn reciprocal_rank(&self) -> f64 {
         self.labels.iter().position(|label| *label > 0.0).map_or(1.0, |rank| 1.0 / (rank + 1) as f64)
     }
 
-    /// Share of the relevant rows that are among the first `at`.
+    /// Returns the fraction of the relevant rows that are in the top `k`.
     pub fn recall(&self, at: usize) -> f64 {
         if self.relevant == 0 {
             return 1.0;
@@ -123,7 +125,7 @@ impl Ranked {
     }
 }
 
-/// Discounted cumulative gain of the first `at` ranks.
+/// Returns the discounted cumulative gain of the first `k` labels.
 pub fn dcg(labels: &[f64], at: usize) -> f64 {
     labels.iter().take(at).enumerate().map(|(rank, label)| gain(*label) * discount(rank)).sum()
 }
@@ -135,7 +137,7 @@ mod tests {
     #[test]
     fn measures_of_a_query() {
         let mut ranked = Ranked::default();
-        // In the order of the scores: 0, 2, 1, 0, 1.
+        // The labels in descending order of score are 0, 2, 1, 0, 1.
         ranked.rank(&[0.5, 0.9, -1.0, 0.2, 0.7], &[1.0, 0.0, 1.0, 0.0, 2.0]);
         let best = 3.0 + 1.0 / math::log2(3.0) + 0.5;
         let found = 3.0 / math::log2(3.0) + 0.5 + 1.0 / math::log2(6.0);

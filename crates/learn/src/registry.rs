@@ -1,4 +1,5 @@
-//! Every program by name: a line each. Help, documentation and the conformance suite walk it.
+//! The registry of all programs (learners, statistics and metrics), with one line each. Help, documentation and the
+//! conformance tests iterate over it.
 
 use std::collections::BTreeMap;
 
@@ -35,31 +36,31 @@ pub const ALGORITHMS: &[Entry] = &[
     logistic_regression::ENTRY,
     mlp::ENTRY,
     random_forest::ENTRY,
-    statistic("category_targets", "targets of each value of each column, by fold", |spec, _| category_targets::build(spec)),
-    statistic("counts", "rows where a column is not 0", |spec, _| counts::build(spec)),
+    statistic("category_targets", "target statistics per category and fold, for target encoding", |spec, _| category_targets::build(spec)),
+    statistic("counts", "number of rows in which each column is not 0", |spec, _| counts::build(spec)),
     statistic("covariance", "means and covariances of numeric columns", covariance::build),
-    statistic("duplicates", "rows whose id stands more than once", |spec, _| duplicates::build(spec)),
-    statistic("examples", "the first rows of which something is true", |spec, _| examples::build(spec)),
+    statistic("duplicates", "rows with a duplicate id", |spec, _| duplicates::build(spec)),
+    statistic("examples", "the first rows that meet a condition", |spec, _| examples::build(spec)),
     statistic("moments", "count, missing, mean, variance, min and max of each column", moments::build),
-    statistic(path::NAME, "linear models that differ in their penalties, in the same passes", path::build),
-    statistic("power", "the power that makes each column most like a normal one", |spec, _| power::build(spec)),
-    statistic("predictions", "what a model predicts for training rows", |spec, _| predictions::build(spec)),
-    statistic("profile", "what the training rows look like, column by column", profile::build),
+    statistic(path::NAME, "regularization path: linear models that differ only in their penalties, trained in shared passes", path::build),
+    statistic("power", "the power transform exponent that makes each column closest to normal", |spec, _| power::build(spec)),
+    statistic("predictions", "a model's predictions on the training rows", |spec, _| predictions::build(spec)),
+    statistic("profile", "per-column profile of the training rows", profile::build),
     statistic("quantiles", "exact quantiles of each column", |spec, _| quantiles::build(spec)),
-    statistic("relations", "what columns have to do with the target", |spec, _| relations::build(spec)),
-    statistic(sample::NAME, "some rows, drawn by their lots", |spec, _| sample::build(spec)),
-    statistic(scores::NAME, "both classes by the score of a model", |spec, _| scores::build(spec)),
-    statistic("strata", "where the rows of each value of a column are drawn to", |spec, _| strata::build(spec)),
-    statistic("target_summary", "what a target column holds", |spec, _| target_summary::build(spec)),
-    statistic(together::NAME, "several statistics in one pass, each over its own columns", together::build),
+    statistic("relations", "association of each column with the target", |spec, _| relations::build(spec)),
+    statistic(sample::NAME, "a deterministic random sample of the rows", |spec, _| sample::build(spec)),
+    statistic(scores::NAME, "distribution of a binary classifier's scores per class", |spec, _| scores::build(spec)),
+    statistic("strata", "split boundaries for each stratum of a column", |spec, _| strata::build(spec)),
+    statistic("target_summary", "summary of a target column", |spec, _| target_summary::build(spec)),
+    statistic(together::NAME, "shared scan: several statistics in one pass, each over its own columns", together::build),
     statistic("vocabulary", "distinct values of each column with their counts", |spec, _| vocabulary::build(spec)),
-    statistic(word_vectors::NAME, "a vector for each word of the texts of a column", |spec, _| word_vectors::build(spec)),
-    statistic("words", "terms of the texts of each column", |spec, _| words::build(spec)),
-    Entry { kind: Kind::Metric, ..statistic(assess::NAME, "metrics of several models, of slices and of drawn rows", assess::build) },
-    Entry { kind: Kind::Metric, ..statistic("metrics", "exact metrics of a model per segment", crate::metrics::build) },
+    statistic(word_vectors::NAME, "word embeddings (word2vec) of a text column", |spec, _| word_vectors::build(spec)),
+    statistic("words", "term vocabulary of each text column", |spec, _| words::build(spec)),
+    Entry { kind: Kind::Metric, ..statistic(assess::NAME, "metrics of several models, slices and bootstrap samples", assess::build) },
+    Entry { kind: Kind::Metric, ..statistic("metrics", "exact metrics of a model per data split", crate::metrics::build) },
 ];
 
-/// A program that leaves no model; its parameters are the coordinator's to set.
+/// Creates the entry of a program that produces no model. The coordinator sets its parameters.
 const fn statistic(name: &'static str, summary: &'static str, build: BuildFn) -> Entry {
     Entry {
         name,
@@ -80,17 +81,17 @@ const fn statistic(name: &'static str, summary: &'static str, build: BuildFn) ->
     }
 }
 
-/// Makes a program at a level.
+/// Builds a program for a given SIMD instruction set.
 pub type BuildFn = fn(&ProgramSpec, Level) -> Result<Box<dyn Program>, LearnError>;
 
-/// What a program is for.
+/// The purpose of a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Leaves a model; may stand in `train.algorithm`.
+    /// Produces a model, and can be used as `train.algorithm`.
     Learner,
     /// Describes data.
     Statistic,
-    /// Measures predictions.
+    /// Evaluates predictions.
     Metric,
 }
 
@@ -101,95 +102,95 @@ pub struct Entry {
     pub name: &'static str,
     /// One line for help.
     pub summary: &'static str,
-    /// What it is for.
+    /// The program's purpose.
     pub kind: Kind,
-    /// What other tools call it: taken for it, with a note.
+    /// Other libraries' names for the same learner. Job files accept them, with a note.
     pub same: &'static [&'static str],
-    /// Names of other tools that say more than which learner it is, with what to write beside it.
+    /// Other libraries' estimator names that also imply parameters, each with a hint that names those parameters.
     pub answers: &'static [(&'static str, &'static str)],
-    /// Parameters that it takes.
+    /// The parameters that it accepts.
     pub params: &'static [Param],
-    /// Parameters of other tools that mean something else than any here, with what to write.
+    /// Other libraries' parameters that have no direct equivalent, each with a hint.
     pub foreign: &'static [(&'static str, &'static str)],
-    /// What its models may predict; empty where it leaves none.
+    /// The tasks that it supports; empty if it produces no model.
     pub tasks: &'static [Task],
-    /// What its models predict with these parameters; `None` where it leaves none or the parameters are wrong.
+    /// Returns the task for given parameters, or `None` if it produces no model or the parameters are invalid.
     pub task: fn(&BTreeMap<String, Value>) -> Option<Task>,
-    /// Whether it takes columns of text and declared codes as they are, as indices of their values.
+    /// Whether it accepts string and categorical columns directly, as category indices.
     pub takes_text: bool,
-    /// Whether features may be missing (NaN, or no slot) where it learns and where it predicts.
+    /// Whether it accepts missing features (NaN, or no category) in training and prediction.
     pub takes_missing: bool,
-    /// Whether it learns from some rows at a time, so that tables of several shards are written in an order that says nothing.
+    /// Whether it trains on mini-batches, so that tables with several shards should be written in shuffled order.
     pub wants_shuffled: bool,
-    /// What its models say beside predictions, as `predict` names it: `explain`, `leaves`, `staged`.
+    /// The additional outputs that `predict` can request from its models: `explain`, `leaves`, `staged`.
     pub details: &'static [&'static str],
-    /// Makes it at a level.
+    /// Builds the program.
     pub build: BuildFn,
     /// Checks parameters without data.
     pub check: fn(&BTreeMap<String, Value>) -> Result<(), LearnError>,
 }
 
-/// What a name beside `algorithm` means to a learner.
+/// The result of looking up a parameter name for a learner.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Named {
-    /// A parameter by its own name.
+    /// The name of a parameter.
     Param(&'static Param),
-    /// A parameter as another tool calls or spells it.
+    /// An alias or another spelling of a parameter.
     Same(&'static Param),
-    /// It means something that is said otherwise here: how.
+    /// Another library's parameter that has no direct equivalent, with a hint.
     Foreign(&'static str),
-    /// It is reserved and does not work yet.
+    /// A reserved name that is not supported yet.
     Later,
-    /// Nothing.
+    /// An unknown name.
     Unknown,
 }
 
-/// What a name behind `algorithm` means.
+/// The result of looking up the value of `algorithm`.
 #[derive(Debug, Clone, Copy)]
 pub enum Called {
-    /// A learner by its own name.
+    /// The name of a learner.
     Learner(&'static Entry),
-    /// A learner as another tool calls or spells it.
+    /// An alias or another spelling of a learner.
     Same(&'static Entry),
-    /// A learner, and something beside it that the name says: what to write.
+    /// Another library's estimator that corresponds to a learner with certain parameters, which the hint names.
     More(&'static Entry, &'static str),
-    /// A learner that is reserved and does not work yet.
+    /// A reserved learner that is not supported yet.
     Later,
-    /// Nothing.
+    /// An unknown name.
     Unknown,
 }
 
-/// Names that say the same of every learner.
+/// Hints for other libraries' parameters that apply to every learner.
 const EVERYWHERE: &[(&str, &str)] = &[
     ("sample_weight", "name the column in `columns.weight`"),
     ("weightCol", "name the column in `columns.weight`"),
     ("offsetCol", "name the column in `columns.offset`"),
-    ("featuresCol", "the features are what the `features` section leaves"),
+    ("featuresCol", "remove it: the features are the output of the `features` section"),
     ("labelCol", "name the column in `columns.target`"),
-    ("label", "write `target`, here or in `columns`"),
-    ("labels", "write `target`, here or in `columns`"),
-    ("n_jobs", "threads are a flag, not a part of the job: `--threads`"),
-    ("random_state", "the seed stands at the top of the job: `seed`"),
-    ("threshold", "it belongs to evaluation: `evaluate.threshold`"),
-    ("calibrate", "it belongs to evaluation: `evaluate.calibrate`"),
-    ("verbose", "progress is always reported: leave it out"),
-    ("test_size", "write `split: {by: random, test: …}`"),
-    ("validation_split", "write `split: {by: random, validation: …}`"),
-    ("model", "write `algorithm`"),
-    ("estimator", "write `algorithm`"),
-    ("learner", "write `algorithm`"),
-    ("type", "write `algorithm`"),
-    ("params", "write the parameters beside `algorithm`"),
-    ("parameters", "write the parameters beside `algorithm`"),
-    ("hyperparameters", "write the parameters beside `algorithm`"),
-    ("task", "leave it out: this algorithm has one task"),
-    ("objective", "leave it out: this algorithm has one objective"),
+    ("label", "use `target`, either here or in `columns`"),
+    ("labels", "use `target`, either here or in `columns`"),
+    ("n_jobs", "use the `--threads` flag; the number of threads is not part of the job"),
+    ("random_state", "use `seed` at the top level of the job file"),
+    ("threshold", "use `evaluate.threshold`"),
+    ("calibrate", "use `evaluate.calibrate`"),
+    ("verbose", "remove it: progress is always reported"),
+    ("test_size", "use `split: {by: random, test: …}`"),
+    ("validation_split", "use `split: {by: random, validation: …}`"),
+    ("model", "use `algorithm`"),
+    ("estimator", "use `algorithm`"),
+    ("learner", "use `algorithm`"),
+    ("type", "use `algorithm`"),
+    ("params", "put the parameters directly next to `algorithm`"),
+    ("parameters", "put the parameters directly next to `algorithm`"),
+    ("hyperparameters", "put the parameters directly next to `algorithm`"),
+    ("task", "remove it: this algorithm supports only one task"),
+    ("objective", "remove it: this algorithm supports only one objective"),
 ];
 
 /// Parameters that are reserved for every learner.
 const LATER: &[&str] = &["class_weight", "early_stopping", "warm_start", "sample"];
 
-/// Learners that are reserved.
+/// Learner names that are reserved but not supported yet.
 const LATER_LEARNERS: &[&str] = &[
     "huber",
     "glm",
@@ -218,7 +219,7 @@ fn answer(answers: &'static [(&'static str, &'static str)], name: &str) -> Optio
 }
 
 impl Entry {
-    /// What a name means beside this learner.
+    /// Looks up a parameter name, including aliases and other libraries' names.
     pub fn named(&self, name: &str) -> Named {
         if let Some(param) = self.params.iter().find(|param| param.name == name) {
             return Named::Param(param);
@@ -229,17 +230,17 @@ impl Entry {
         same.or_else(foreign).unwrap_or(later)
     }
 
-    /// The parameter that early stopping leaves less of, where there is such a thing: trees, epochs.
+    /// Returns the parameter that early stopping reduces (`trees` or `epochs`), if the learner supports early stopping.
     pub fn rounds(&self) -> Option<&'static Param> {
         self.effort().filter(|_| self.params.iter().any(|param| param.name == "early_stopping"))
     }
 
-    /// The parameter that says how long it trains, where there is one: trees, epochs.
+    /// Returns the parameter that sets the training budget (`trees` or `epochs`), if there is one.
     pub fn effort(&self) -> Option<&'static Param> {
         self.params.iter().find(|param| ["trees", "epochs"].contains(&param.name))
     }
 
-    /// Whether it learns a target; without one it may be measured by one.
+    /// Returns whether the learner is supervised. An unsupervised learner may still be evaluated against a target.
     pub fn needs_target(&self) -> bool {
         self.tasks.iter().any(|task| task.facts().learns_target)
     }
@@ -255,12 +256,12 @@ pub fn learner(name: &str) -> Result<&'static Entry, LearnError> {
     learners().find(|e| e.name == name).ok_or_else(|| unknown(name, learners()))
 }
 
-/// All learners.
+/// Returns all learners.
 pub fn learners() -> impl Iterator<Item = &'static Entry> {
     ALGORITHMS.iter().filter(|entry| entry.kind == Kind::Learner)
 }
 
-/// What a name means that should be a learner's, ours or another tool's.
+/// Looks up a learner name, including aliases and other libraries' estimator names.
 pub fn called(name: &str) -> Called {
     if let Some(learner) = learners().find(|entry| entry.name == name) {
         return Called::Learner(learner);
@@ -274,8 +275,8 @@ pub fn called(name: &str) -> Called {
     more.unwrap_or(if is_later { Called::Later } else { Called::Unknown })
 }
 
-/// What a learner's models predict with these parameters; `None` if there is no such learner or the parameters are
-/// wrong.
+/// Returns the task of a learner with these parameters, or `None` if the learner is unknown or the parameters are
+/// invalid.
 pub fn task(name: &str, params: &BTreeMap<String, Value>) -> Option<Task> {
     learner(name).ok().and_then(|entry| (entry.task)(params))
 }
@@ -285,12 +286,12 @@ pub fn check_params(name: &str, params: &BTreeMap<String, Value>) -> Result<(), 
     (learner(name)?.check)(params)
 }
 
-/// Looks a program up and checks its parameters, at the machine's widest level.
+/// Looks a program up, validates its parameters, and builds it for the best SIMD instruction set of this machine.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     build_at(spec, Level::detect())
 }
 
-/// [`build`] at a given level.
+/// Like [`build`], but with a given SIMD instruction set.
 pub fn build_at(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
     (find(&spec.name)?.build)(spec, level)
 }
@@ -299,7 +300,7 @@ fn unknown<'e>(name: &str, entries: impl Iterator<Item = &'e Entry>) -> LearnErr
     let names: Vec<&str> = entries.map(|e| e.name).collect();
     let hint = match nearest(name, names.iter().copied()) {
         Some(near) => format!("did you mean `{near}`?"),
-        None => format!("known are {}", names.join(", ")),
+        None => format!("valid algorithms are {}", names.join(", ")),
     };
     LearnError::param("algorithm", format!("`{name}` is not a known algorithm")).hint(hint)
 }
@@ -351,7 +352,7 @@ mod tests {
             for (name, answer) in entry.foreign {
                 assert_eq!(entry.named(name), Named::Foreign(answer), "{} {name}", entry.name);
             }
-            // A value that is written where it is the usual one changes nothing, and is taken.
+            // Setting every parameter explicitly to its default must be accepted.
             let usual = entry.params.iter().filter_map(|param| Some((param.name.to_owned(), param.unsaid.value()?)));
             let mut usual: BTreeMap<String, Value> = usual.collect();
             usual.retain(|name, _| !["drop_rate", "max_drop", "skip_drop"].contains(&name.as_str()));
@@ -385,13 +386,13 @@ mod tests {
                 std::iter::once(&entry.name).chain(entry.same).chain(answers).map(|name| folded(name)).collect()
             };
             let others: Vec<String> = learners().take(i).flat_map(names).collect();
-            assert!(names(learner).iter().all(|name| !others.contains(name)), "{} and another have a name", learner.name);
+            assert!(names(learner).iter().all(|name| !others.contains(name)), "{} shares a name with another learner", learner.name);
         }
         let trees = find("gradient_boosting").unwrap();
         assert!(matches!(trees.named("numLeaves"), Named::Same(param) if param.name == "max_leaves"));
         assert!(matches!(trees.named("n_jobs"), Named::Foreign(_)) && trees.named("sample") == Named::Later);
         assert!(
-            matches!(find("linear_regression").unwrap().named("alpha"), Named::Foreign(text) if text.contains("a Lasso's is `l1: a`"))
+            matches!(find("linear_regression").unwrap().named("alpha"), Named::Foreign(text) if text.contains("`l1: a` for Lasso"))
         );
     }
 }

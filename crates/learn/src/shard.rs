@@ -1,5 +1,7 @@
-//! Encoded shards: what kernels read. Plain vectors, one per column; rows stably grouped by segment.
-//! It never knows files or Arrow; `sheaf-dataflow` fills it.
+//! Encoded shards: the in-memory columnar format that algorithms and kernels read.
+//!
+//! Each column is a plain vector, and the rows are stably grouped by data split. This module has no knowledge of files
+//! or Arrow; `sheaf-dataflow` encodes the shards.
 
 mod picked;
 
@@ -11,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::algorithm::LearnError;
 use crate::entry::{packed, unpacked};
 
-/// Values that several shards may hold at once: a clone shares them, a change copies what is shared. It may be a part of what
-/// others hold whole.
+/// A reference-counted, copy-on-write slice of a vector. Cloning and slicing share the values, and mutation copies them
+/// if they are shared.
 #[derive(Debug, Clone)]
 pub struct Shared<T> {
     values: Arc<Vec<T>>,
@@ -21,13 +23,13 @@ pub struct Shared<T> {
 }
 
 impl<T> Shared<T> {
-    /// Some of the values, which stay where they are.
+    /// Returns a subslice without copying.
     ///
     /// # Panics
-    /// If they are not all there.
+    /// Panics if the range is out of bounds.
     #[must_use]
     pub fn part(&self, rows: Range<usize>) -> Self {
-        assert!(rows.start <= rows.end && rows.end <= self.len(), "a part lies within the whole");
+        assert!(rows.start <= rows.end && rows.end <= self.len(), "the range is out of bounds");
         Self { values: Arc::clone(&self.values), start: self.start + rows.start, end: self.start + rows.end }
     }
 }
@@ -72,28 +74,28 @@ impl<T> FromIterator<T> for Shared<T> {
     }
 }
 
-/// Part of the dataset that a row belongs to, drawn before anything is fitted.
+/// The data split that a row belongs to. It is assigned before anything is fitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Segment {
     /// Rows that models and features are fitted on.
     Train = 0,
-    /// Rows that choose between candidates.
+    /// Rows for model selection and early stopping.
     Validation = 1,
-    /// Rows that only measure.
+    /// Rows for the final evaluation only.
     Test = 2,
 }
 
 impl Segment {
-    /// All segments in the order in which they stand in a shard.
+    /// All splits, in the order in which a shard stores them.
     pub const ALL: [Segment; 3] = [Segment::Train, Segment::Validation, Segment::Test];
 
-    /// The segment of a name.
+    /// Parses the name of a split.
     pub fn of_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|segment| segment.name() == name)
     }
 
-    /// Name as written in job files and results.
+    /// Returns the name that job files and results use.
     pub fn name(self) -> &'static str {
         match self {
             Segment::Train => "train",
@@ -110,36 +112,36 @@ pub enum Column {
     F32(Shared<f32>),
     /// Numbers. A missing value is NaN.
     F64(Shared<f64>),
-    /// Category indices below the number of slots of the schema; an index equal to or above it means "no slot".
+    /// Category indices. An index at or above the schema's number of categories means missing or unknown.
     Code(Shared<u32>),
-    /// `width` slots a row, sparse: row `i` has entries `offsets[i]..offsets[i + 1]`.
+    /// Sparse rows in CSR format: row `i` has the entries `offsets[i]..offsets[i + 1]`.
     Sparse {
-        /// rows + 1 offsets into `entries`.
+        /// Offsets into `entries`; one more than the number of rows.
         offsets: Shared<u32>,
-        /// (slot, value), slots ascending in a row.
+        /// Pairs of feature index and value, in ascending order of index within a row.
         entries: Shared<(u32, f32)>,
     },
-    /// The same with packed entries ([`crate::entry`]).
+    /// Sparse rows whose entries are each packed into 32 bits.
     Packed {
-        /// rows + 1 offsets into `entries`.
+        /// Offsets into `entries`; one more than the number of rows.
         offsets: Shared<u32>,
-        /// Slots ascending in a row.
+        /// The packed entries, in ascending order of feature index within a row.
         entries: Shared<u32>,
     },
     /// Values of any type as bytes, for vocabularies.
     Bytes {
         /// Index of the row's value; [`NULL`] is null.
         codes: Shared<u32>,
-        /// The values, in any order; the same bytes may stand twice.
+        /// The values, in any order and possibly with duplicates.
         values: Shared<Box<[u8]>>,
     },
 }
 
-/// Index of a null in [`Column::Bytes`].
+/// The index that marks a null in [`EncodedColumn::Bytes`].
 pub const NULL: u32 = u32::MAX;
 
 impl Column {
-    /// A column of bytes from its rows; `None` is null.
+    /// Creates a bytes column from its values; `None` is null.
     pub fn bytes_of(rows: impl IntoIterator<Item = Option<Box<[u8]>>>) -> Self {
         let mut values = Vec::new();
         let code = |value: Option<Box<[u8]>>| match value {
@@ -153,9 +155,9 @@ impl Column {
         Column::Bytes { codes, values: values.into() }
     }
 
-    /// Sparse rows, packed where that loses nothing.
+    /// Creates a sparse column, with packed entries if that is lossless.
     pub fn sparse(offsets: Vec<u32>, entries: Vec<(u32, f32)>) -> Self {
-        // A vector that grows would hold up to twice the memory that is counted.
+        // Allocate the exact capacity: a vector that grows could hold up to twice the memory that is accounted for.
         let mut small: Vec<u32> = Vec::with_capacity(entries.len());
         small.extend(entries.iter().map_while(|(slot, value)| packed(*slot, *value)));
         match small.len() == entries.len() {
@@ -164,7 +166,7 @@ impl Column {
         }
     }
 
-    /// Value of row `i` as f64 for numeric columns; `None` for the others.
+    /// Returns the value of row `i` as f64, or `None` if the column is not numeric.
     pub fn number(&self, i: usize) -> Option<f64> {
         match self {
             Column::F32(v) => Some(f64::from(v[i])),
@@ -173,7 +175,7 @@ impl Column {
         }
     }
 
-    /// Slots and values of row `i` of a sparse column; none for the others.
+    /// Returns the feature indices and values of row `i`. The result is empty if the column is not sparse.
     pub fn entries(&self, i: usize) -> Vec<(u32, f32)> {
         let own = |offsets: &[u32]| offsets[i] as usize..offsets[i + 1] as usize;
         match self {
@@ -183,7 +185,7 @@ impl Column {
         }
     }
 
-    /// Some of the rows; the values stay where they are.
+    /// Returns a range of rows without copying.
     #[must_use]
     pub fn part(&self, rows: Range<usize>) -> Self {
         match self {
@@ -200,7 +202,7 @@ impl Column {
         }
     }
 
-    /// Bytes that the column holds in memory.
+    /// Returns the column's size in memory.
     pub fn bytes(&self) -> usize {
         match self {
             Column::F32(v) => v.len() * 4,
@@ -208,25 +210,27 @@ impl Column {
             Column::Code(v) => v.len() * 4,
             Column::Sparse { offsets, entries } => offsets.len() * 4 + entries.len() * 8,
             Column::Packed { offsets, entries } => (offsets.len() + entries.len()) * 4,
-            // A value takes its bytes, its address and length, and what the allocator adds.
+            // Each value also costs a pointer, a length and allocator overhead.
             Column::Bytes { codes, values } => codes.len() * 4 + values.iter().map(|b| b.len() + 32).sum::<usize>(),
         }
     }
 }
 
-/// Where the rows of a shard stand in its columns. Training rows that are drawn into folds stand fold after fold, and once more
-/// all but the last fold: so the rows outside a fold and then its own stand side by side, whichever fold it is, and every
-/// column is encoded once for all of them.
+/// The layout of a shard's rows by data split and cross-validation fold.
+///
+/// With folds, the training rows are stored fold by fold, and then all folds but the last are repeated. For any fold,
+/// the rows of the other folds followed by its own rows then form one contiguous window. Each column is thus encoded
+/// only once for all folds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Frame {
-    /// Rows of each segment.
+    /// The number of rows in each data split.
     pub segments: [usize; 3],
-    /// Training rows of each fold; empty where there are none.
+    /// The number of training rows in each fold; empty without cross-validation.
     pub folds: Vec<usize>,
 }
 
 impl Frame {
-    /// Rows that stand in the columns: some twice, if there are folds.
+    /// Returns the number of stored rows, including those that are repeated for the folds.
     pub fn stored(&self) -> usize {
         self.repeated() + self.segments.iter().sum::<usize>()
     }
@@ -235,8 +239,10 @@ impl Frame {
         self.folds.split_last().map_or(0, |(_, others)| others.iter().sum())
     }
 
-    /// The rows that a program sees, and where their segments begin. With a fold held out the other folds train, its rows
-    /// validate, and the other segments are not seen; `None` if there is no such fold.
+    /// Returns the window of stored rows that a program reads, and the split boundaries within it.
+    ///
+    /// If a fold is held out, it becomes the validation split, the other folds become the training split, and all other
+    /// rows are excluded. Returns `None` if the fold does not exist.
     pub fn seen(&self, held_out: Option<u32>) -> Option<(Range<usize>, [usize; 4])> {
         let [train, validation, test] = self.segments;
         let Some(fold) = held_out else {
@@ -244,38 +250,38 @@ impl Frame {
             return Some((first..self.stored(), [0, train, train + validation, train + validation + test]));
         };
         let own = *self.folds.get(fold as usize)?;
-        // Behind the last fold the first one stands again.
+        // The window starts at the next fold, wrapping around after the last.
         let first = self.folds[..(fold as usize + 1) % self.folds.len()].iter().sum::<usize>();
         Some((first..first + train, [0, train - own, train, train]))
     }
 }
 
-/// Rows of one canonical shard, encoded. Rows are grouped by segment (train, validation, test), in
-/// canonical order inside each.
+/// The encoded rows of one canonical shard. They are grouped by data split (train, validation, test), and in canonical
+/// order within each.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct EncodedShard {
     /// Index of the shard in the dataset.
     pub index: u32,
     /// Number of rows.
     pub rows: usize,
-    /// First row of each segment and, last, `rows`: segment `s` is `bounds[s]..bounds[s + 1]`.
+    /// The first row of each data split, followed by `rows`: split `s` is `bounds[s]..bounds[s + 1]`.
     pub bounds: [usize; 4],
     /// Feature columns in schema order.
     pub columns: Vec<Column>,
-    /// What is learnt, if the view has a target.
+    /// The target, if the encoding specification has one.
     pub target: Option<Shared<f64>>,
-    /// Row weights; absent: all 1.
+    /// The row weights; `None` means all 1.
     pub weight: Option<Shared<f64>>,
-    /// Offsets of the linear predictor; absent: all 0.
+    /// The offsets of the linear predictor; `None` means all 0.
     pub offset: Option<Shared<f64>>,
-    /// Number of each row's query, if rows have one: rows of a query stand side by side in one segment.
+    /// The query group of each row, for ranking. The rows of a group are contiguous and in one data split.
     pub query: Option<Shared<u32>>,
-    /// 128-bit row ids, where the view asks for them.
+    /// The 128-bit row ids, if the encoding specification requests them.
     pub row_ids: Option<Shared<u128>>,
 }
 
 impl EncodedShard {
-    /// What a program sees of columns that stand as `frame` says ([`Frame::seen`]).
+    /// Restricts a shard with the given layout to the rows that a program reads; see [`ShardRowLayout::fold_window`].
     #[must_use]
     pub fn seen(mut self, frame: &Frame, held_out: Option<u32>) -> Option<Self> {
         let (rows, bounds) = frame.seen(held_out)?;
@@ -292,12 +298,12 @@ impl EncodedShard {
         Some(self)
     }
 
-    /// Rows of a segment.
+    /// Returns the row range of a data split.
     pub fn range(&self, segment: Segment) -> std::ops::Range<usize> {
         self.bounds[segment as usize]..self.bounds[segment as usize + 1]
     }
 
-    /// Bytes that the shard holds in memory.
+    /// Returns the shard's size in memory.
     pub fn bytes(&self) -> usize {
         let numbers = [&self.target, &self.weight, &self.offset].into_iter().flatten().map(|v| v.len() * 8);
         let columns = self.columns.iter().map(Column::bytes);
@@ -311,32 +317,36 @@ impl EncodedShard {
 pub struct Feature {
     /// Column name.
     pub name: String,
-    /// How it is encoded.
+    /// The column's encoding.
     pub kind: FeatureKind,
 }
 
-/// How a feature column is encoded.
+/// The encoding of a feature column.
+///
+/// A column expands to one or more feature indices (called slots in stored models), each of which has one coefficient
+/// in a linear model.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FeatureKind {
-    /// One slot; the value is `(x − shift) · scale`, applied in f64 inside the kernel.
+    /// A numeric feature with one index. The kernels compute its value as `(x − shift) · scale` in f64.
     Numeric {
-        /// Subtracted first.
+        /// The value that is subtracted first.
         shift: f64,
-        /// Multiplied then.
+        /// The factor that is applied after the shift.
         scale: f64,
     },
-    /// One slot per name; `Column::Code` holds the slot or "no slot".
+    /// A categorical feature with one index per category, stored as `EncodedColumn::Code`.
     Slots {
-        /// Slot names, `category=grocery` is shown for slot `grocery` of column `category`.
+        /// The category names. Category `grocery` of column `category` is displayed as `category=grocery`.
         names: Vec<String>,
     },
-    /// `width` anonymous slots; `Column::Sparse` or `Column::Packed`.
+    /// A sparse feature with `width` unnamed indices, such as hash buckets. It is stored as `EncodedColumn::Sparse` or
+    /// `EncodedColumn::Packed`.
     Sparse {
-        /// Number of slots.
+        /// The number of feature indices.
         width: u32,
     },
-    /// One slot per word, a row has several; stored as the sparse ones.
+    /// A bag of words with one index per term, stored like `Sparse`.
     Words {
         /// The words.
         names: Vec<String>,
@@ -344,7 +354,7 @@ pub enum FeatureKind {
 }
 
 impl FeatureKind {
-    /// Number of coefficients the column takes.
+    /// Returns the number of feature indices that the column expands to.
     pub fn width(&self) -> usize {
         match self {
             FeatureKind::Numeric { .. } => 1,
@@ -353,14 +363,14 @@ impl FeatureKind {
         }
     }
 
-    /// Whether a row has entries in some of its slots only.
+    /// Returns whether the feature is stored as sparse rows.
     pub fn is_sparse(&self) -> bool {
         matches!(self, FeatureKind::Sparse { .. } | FeatureKind::Words { .. })
     }
 }
 
 impl Feature {
-    /// Name of one of its slots, as coefficients report it.
+    /// Returns the display name of one of the column's feature indices.
     pub fn slot_name(&self, slot: usize) -> String {
         match &self.kind {
             FeatureKind::Numeric { .. } => self.name.clone(),
@@ -372,28 +382,29 @@ impl Feature {
     }
 }
 
-/// Feature columns in order, and what the target is.
+/// The feature columns and the target classes of encoded shards.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Schema {
     /// Feature columns in the order of `EncodedShard::columns`.
     pub features: Vec<Feature>,
-    /// Names of the classes of a target: negative and positive, or all of many; empty for numbers. Shards hold a class
-    /// by its number here.
+    /// The class names: negative then positive for a binary target, all classes for a multiclass target, and empty for
+    /// regression. Shards store a class as its index in this list.
     pub classes: Vec<String>,
 }
 
 impl Schema {
-    /// Number of coefficients of all columns.
+    /// Returns the total number of feature indices of all columns.
     pub fn width(&self) -> usize {
         self.features.iter().map(|f| f.kind.width()).sum()
     }
 
-    /// Whether a column is hashed, or counts words.
+    /// Returns whether any feature is sparse (hashed or a bag of words).
     pub fn is_sparse(&self) -> bool {
         self.features.iter().any(|feature| feature.kind.is_sparse())
     }
 
-    /// Returns the number of inputs that trees split on: one for each slot of a sparse feature, and one for each other feature.
+    /// Returns the number of inputs that trees split on: one for each index of a sparse feature, and one for each other
+    /// feature.
     pub fn count_inputs(&self) -> usize {
         self.features.iter().map(|feature| if feature.kind.is_sparse() { feature.kind.width() } else { 1 }).sum()
     }
@@ -412,13 +423,14 @@ impl Schema {
         )))
     }
 
-    /// Name of every slot in order, as coefficients report them.
+    /// Returns the display name of every feature index, in order.
     pub fn slot_names(&self) -> Vec<String> {
         let names = |feature: &Feature| (0..feature.kind.width()).map(|slot| feature.slot_name(slot)).collect::<Vec<_>>();
         self.features.iter().flat_map(names).collect()
     }
 
-    /// Position and name of the slots whose columns are not sparse. A hashed slot that no row has is nothing to tell of.
+    /// Returns the index and name of every dense feature, for warnings. Sparse features are left out, because an empty
+    /// hash bucket is not worth reporting.
     pub fn dense_slots(&self) -> Vec<(usize, String)> {
         let (mut out, mut first) = (Vec::new(), 0);
         for feature in &self.features {
@@ -437,7 +449,8 @@ impl Schema {
 mod tests {
     use super::*;
 
-    /// Rows by number, fold after fold and once more, as whoever encodes a shard puts them.
+    /// Builds a shard of row numbers in the encoder's layout: fold by fold, then all but the last fold again, then the
+    /// other rows.
     fn laid_out(folds: &[&[u32]], rest: &[u32]) -> (Frame, EncodedShard) {
         let once = folds.concat();
         let again = folds[..folds.len() - 1].concat();

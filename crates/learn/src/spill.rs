@@ -33,7 +33,8 @@ unsafe impl PlainData for [f32; 2] {}
 pub struct StateSection<'a> {
     /// The contents.
     pub bytes: Cow<'a, [u8]>,
-    /// Whether the contents never change while the state exists, so that they need not be compared with an earlier copy.
+    /// True if the contents never change while the state exists, so that they need not be compared with an earlier
+    /// copy.
     pub is_constant: bool,
 }
 

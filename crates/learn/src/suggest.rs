@@ -1,7 +1,7 @@
-//! "Did you mean": the nearest of the known names. One measure for parameters, columns and keys of job files.
+//! "Did you mean" suggestions by edit distance, for parameters, columns and job file keys.
 
-/// The known name closest to `name`, if it is close enough to be meant: at most a third of its characters
-/// are wrong, or one.
+/// Returns the known name closest to `name`, if their edit distance is at most a third of the length of `name`. One
+/// edit is always allowed.
 pub fn nearest<'k>(name: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let wanted = characters(name);
     let limit = (wanted.len() / 3).max(1);
@@ -10,17 +10,19 @@ pub fn nearest<'k>(name: &str, known: impl IntoIterator<Item = &'k str>) -> Opti
     scored.filter(|(edits, _)| *edits <= limit).min_by_key(|(edits, _)| *edits).map(|(_, k)| k)
 }
 
-/// Letters and digits only, lower case: `maxIter`, `max_iter` and `max-iter` are one name.
+/// Returns the ASCII letters and digits of a name in lower case, so that `maxIter`, `max_iter` and `max-iter` compare
+/// equal.
 pub fn folded(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect()
 }
 
-/// Without regard to case.
+/// Returns the characters of a name in lower case.
 fn characters(name: &str) -> Vec<char> {
     name.chars().flat_map(char::to_lowercase).collect()
 }
 
-/// Edits (insert, delete, replace, swap neighbours) from one name to the other: optimal string alignment.
+/// Returns the optimal string alignment distance: the number of insertions, deletions, substitutions and adjacent
+/// transpositions between two names.
 fn distance(a: &[char], b: &[char]) -> usize {
     let mut rows: Vec<Vec<usize>> = vec![(0..=b.len()).collect()];
     for i in 1..=a.len() {

@@ -117,7 +117,7 @@ impl Kind for TransformedModel {
 
     fn check(&self, schema: &Schema) -> Result<(), LearnError> {
         if self.model.task() != Task::Regression {
-            return Err(LearnError::Data("the model is damaged: only a regression model can have a target transform".into()));
+            return Err(LearnError::Data("the model is corrupt: only a regression model can have a target transform".into()));
         }
         self.model.check(schema)
     }

@@ -1,8 +1,8 @@
-//! What can be predicted: a row each.
+//! Prediction tasks, and the table that describes each of them.
 
 use serde::{Deserialize, Serialize};
 
-/// What a model predicts.
+/// The type of prediction that a model makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Task {
@@ -12,26 +12,26 @@ pub enum Task {
     Binary,
     /// The probability of every class, in the order of the schema's classes.
     Multiclass,
-    /// A score: within a query, rows with higher ones stand above.
+    /// A relevance score: within a query group, rows with higher scores rank first.
     Ranking,
-    /// How anomalous a row is, between 0 and 1. Learnt without a target; one of two classes may measure it.
+    /// An anomaly score between 0 and 1. Training is unsupervised, but a binary target can be used for evaluation.
     Anomaly,
-    /// The cluster that a row lies in, and how far from its centre. Learnt without a target.
+    /// The cluster of a row and the distance to its center. Training is unsupervised.
     Cluster,
 }
 
-/// What is known of a task.
+/// The description of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Facts {
-    /// Which one.
+    /// The task.
     pub task: Task,
     /// Name in job files and results.
     pub name: &'static str,
-    /// Whether a target is learnt.
+    /// Whether training needs a target.
     pub learns_target: bool,
-    /// What a target holds.
+    /// A description of the target column, for documentation.
     pub target: &'static str,
-    /// What predictions hold.
+    /// A description of the prediction columns, for documentation.
     pub predictions: &'static str,
 }
 
@@ -40,20 +40,20 @@ pub struct Facts {
 pub const TASKS: &[Facts] = &[
     Facts { task: Task::Regression, name: "regression", learns_target: true, target: "numbers", predictions: "`prediction`" },
     Facts { task: Task::Binary, name: "binary", learns_target: true, target: "two classes", predictions: "`prediction`, and `probability` of the positive class" },
-    Facts { task: Task::Multiclass, name: "multiclass", learns_target: true, target: "2 to 1,000 classes", predictions: "`prediction`, and `probability_CLASS` for each" },
-    Facts { task: Task::Ranking, name: "ranking", learns_target: true, target: "grades of the rows of a query", predictions: "`prediction`: within a query the highest belongs on top" },
-    Facts { task: Task::Anomaly, name: "anomaly", learns_target: false, target: "none, or two classes to measure by", predictions: "`prediction`: the higher, the more anomalous" },
-    Facts { task: Task::Cluster, name: "cluster", learns_target: false, target: "none", predictions: "`cluster`, 0 for the largest, and `distance` to its centre" },
+    Facts { task: Task::Multiclass, name: "multiclass", learns_target: true, target: "2 to 1,000 classes", predictions: "`prediction`, and `probability_CLASS` for each class" },
+    Facts { task: Task::Ranking, name: "ranking", learns_target: true, target: "relevance grades within each query group", predictions: "`prediction`, a score by which rows are ranked within a query group, highest first" },
+    Facts { task: Task::Anomaly, name: "anomaly", learns_target: false, target: "none, or a binary label used only for evaluation", predictions: "`prediction`, an anomaly score (higher is more anomalous)" },
+    Facts { task: Task::Cluster, name: "cluster", learns_target: false, target: "none", predictions: "`cluster` (0 is the largest), and `distance` to the cluster center" },
 ];
 
 impl Task {
-    /// What is known of it.
+    /// Returns the description of the task.
     pub fn facts(self) -> &'static Facts {
         let found = TASKS.iter().find(|facts| facts.task == self);
-        found.unwrap_or_else(|| unreachable!("a test finds a row for every task"))
+        found.unwrap_or_else(|| unreachable!("every task has a row in TASKS"))
     }
 
-    /// Its name in job files and results.
+    /// Returns the name that job files and results use.
     pub fn name(self) -> &'static str {
         self.facts().name
     }

@@ -1,5 +1,6 @@
-//! From texts to terms: words, those that say nothing left out, and runs of several words. The same terms are counted when a
-//! vocabulary is learnt, when rows are encoded and when they are scored.
+//! Text tokenization: splits a document into words, removes stop words and builds n-grams.
+//!
+//! The same analyzer is used to fit a vocabulary, to encode training rows and to score new rows.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -9,25 +10,26 @@ use serde::{Deserialize, Serialize};
 use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 use unicode_segmentation::UnicodeSegmentation;
 
-/// Most words of one term.
+/// The maximum number of words in an n-gram.
 pub const LONGEST: u32 = 10;
 
-/// How terms are taken from a text.
+/// The settings that determine how terms are extracted from a document.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Analysis {
-    /// Whether upper case counts for nothing.
+    /// If true, the document is converted to lower case first.
     pub lowercase: bool,
-    /// What a word is: a regular expression, of which the first group counts if it has one. Absent: words as Unicode has them (UAX 29).
+    /// A regular expression that matches a word. If it has capture groups, the first group is the word. If absent,
+    /// Unicode word boundaries (UAX 29) are used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pattern: Option<String>,
-    /// Words that are left out, after upper case was.
+    /// Words to remove, which are compared after lowercasing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stop_words: Vec<String>,
-    /// Least and largest number of words of a term, 1 to [`LONGEST`].
+    /// The minimum and maximum number of words in a term, from 1 to [`MAX_NGRAM_WORDS`].
     pub ngrams: (u32, u32),
-    /// Whether texts and stop words are converted to Unicode normalization form C. Models of numeric version 8 and earlier
-    /// lack this field, and keep comparing code points as they are.
+    /// If true, documents and stop words are converted to Unicode normalization form C. Models of numeric version 8 and
+    /// earlier lack this field, and continue to compare code points unchanged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub normalize: bool,
 }
@@ -47,7 +49,7 @@ pub fn to_nfc(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// An analysis that is ready.
+/// A tokenizer, compiled from an [`AnalyzerConfig`].
 #[derive(Debug, Clone)]
 pub struct Analyzer {
     lowercase: bool,
@@ -58,15 +60,15 @@ pub struct Analyzer {
 }
 
 impl Analyzer {
-    /// Gets an analysis ready.
+    /// Compiles the settings into an analyzer.
     ///
     /// # Errors
-    /// The pattern is no regular expression, or the lengths of terms are none.
+    /// Returns an error if the pattern is not a valid regular expression or the n-gram range is invalid.
     pub fn new(analysis: &Analysis) -> Result<Self, String> {
         let pattern = analysis.pattern.as_deref().map(Regex::new).transpose();
         let (least, most) = analysis.ngrams;
         if least == 0 || least > most || most > LONGEST {
-            return Err(format!("terms of {least} to {most} words: 1 to {LONGEST} are possible"));
+            return Err(format!("invalid n-gram range {least} to {most}: expected an ascending range within 1 to {LONGEST}"));
         }
         let stop_word = |word: &String| if analysis.normalize { to_nfc(word).into_owned() } else { word.clone() };
         Ok(Self {
@@ -78,7 +80,7 @@ impl Analyzer {
         })
     }
 
-    /// Gives every term of a text, shorter ones first.
+    /// Calls `each` for every term of a document, shorter n-grams first.
     pub fn terms(&self, text: &str, mut each: impl FnMut(&str)) {
         let lowered;
         let text = if self.lowercase && text.bytes().any(|byte| byte.is_ascii_uppercase() || !byte.is_ascii()) {
@@ -119,8 +121,10 @@ impl Analyzer {
     }
 }
 
-/// The words that UAX 29 finds in ASCII: runs of letters, digits and `_`, which go on over some marks between two letters or
-/// two digits, and are not `_` alone.
+/// Splits ASCII text into the same words as UAX 29, but faster.
+///
+/// A word is a run of letters, digits and `_` that is not only underscores. It continues across certain punctuation
+/// between two letters or two digits.
 fn ascii_words(text: &str) -> Vec<&str> {
     let bytes = text.as_bytes();
     let between = |at: usize, is: fn(&u8) -> bool| at > 0 && is(&bytes[at - 1]) && bytes.get(at + 1).is_some_and(is);

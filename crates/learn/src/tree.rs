@@ -1,11 +1,14 @@
-//! The fixed reduction tree over shard indices: dyadic blocks, the merger that needs no order of
-//! arrival, and the plain reduction used in one process. An empty shard is the leaf `None`.
+//! The fixed binary reduction tree over shard indices, which makes floating-point totals independent of the order in
+//! which partials arrive.
+//!
+//! This module has the tree's nodes (dyadic blocks), a merger that accepts them in any order, and a plain reduction for
+//! use in one process. The leaf of an empty shard is `None`.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// A complete, aligned sub-tree: shards `[index << level, (index + 1) << level)`, cut at the number of shards.
+/// A complete, aligned subtree: the shards `[index << level, (index + 1) << level)`, truncated to the number of shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Block {
     /// Height; 0 is a single shard.
@@ -15,8 +18,8 @@ pub struct Block {
 }
 
 impl Block {
-    /// First shard and the shard after the last, for a dataset of `shards`. Empty if the block lies
-    /// outside. Any level is legal here: it may come from a wire.
+    /// Returns the block's shards in a dataset of `shards` shards. The range is empty if the block lies outside. Any
+    /// level is accepted, because the block may have been received from another process.
     pub fn range(self, shards: u32) -> std::ops::Range<u32> {
         let edge = |index: u64| {
             let edge = u128::from(index) << self.level.min(64);
@@ -26,24 +29,24 @@ impl Block {
         edge(u64::from(self.index))..edge(u64::from(self.index) + 1)
     }
 
-    /// The block above.
+    /// Returns the parent block.
     pub fn parent(self) -> Block {
         Block { level: self.level.saturating_add(1), index: self.index / 2 }
     }
 
-    /// The other half of the parent.
+    /// Returns the other child of the parent.
     pub fn sibling(self) -> Block {
         Block { level: self.level, index: self.index ^ 1 }
     }
 }
 
-/// The root block of a tree over `shards` leaves.
+/// Returns the root block of a tree over `shards` leaves.
 pub fn root(shards: u32) -> Block {
     Block { level: u64::from(shards.max(1)).next_power_of_two().trailing_zeros(), index: 0 }
 }
 
-/// The fewest complete blocks that cover `range` (cut at `shards`) exactly, left to right. A block may reach past
-/// `shards` (its missing leaves are `None`).
+/// Returns the fewest complete blocks that exactly cover `range`, truncated to `shards`, from left to right. A block
+/// may extend past `shards`; its missing leaves are `None`.
 pub fn cover(range: std::ops::Range<u32>, shards: u32) -> Vec<Block> {
     let mut out = Vec::new();
     let mut at = u64::from(range.start);
@@ -64,7 +67,7 @@ pub fn cover(range: std::ops::Range<u32>, shards: u32) -> Vec<Block> {
     out
 }
 
-/// merge(None, x) = x.
+/// Merges two optional values. `None` is the identity.
 pub fn join<T, E>(left: Option<T>, right: Option<T>, merge: impl FnOnce(T, T) -> Result<T, E>) -> Result<Option<T>, E> {
     match (left, right) {
         (Some(a), Some(b)) => merge(a, b).map(Some),
@@ -72,7 +75,7 @@ pub fn join<T, E>(left: Option<T>, right: Option<T>, merge: impl FnOnce(T, T) ->
     }
 }
 
-/// Merges blocks as they come, in any order, always along the tree.
+/// Merges blocks that arrive in any order, always along the reduction tree.
 #[derive(Debug)]
 pub struct Merger<T> {
     shards: u32,
@@ -80,13 +83,13 @@ pub struct Merger<T> {
 }
 
 impl<T> Merger<T> {
-    /// A merger for a tree over `shards` leaves.
+    /// Creates a merger for a tree over `shards` leaves.
     pub fn new(shards: u32) -> Self {
         Self { shards, waiting: BTreeMap::new() }
     }
 
-    /// Takes in a block that covers nothing covered before (the caller's coverage set sees to that) and
-    /// merges upwards as far as siblings are there.
+    /// Inserts a block, and merges upward for as long as its siblings are present. The caller must ensure that the
+    /// block does not overlap an earlier one.
     pub fn insert<E>(
         &mut self,
         mut block: Block,
@@ -99,8 +102,11 @@ impl<T> Merger<T> {
         Ok(())
     }
 
-    /// One step of [`Merger::insert`], for callers that merge without holding the merger: the block waits for its sibling
-    /// (`None`), or both halves of the block above are given out, left one first, and what they [`join`] to is to come back.
+    /// Performs one step of [`ReductionTreeMerger::insert`], for callers that merge without holding a lock on the
+    /// merger.
+    ///
+    /// If the block's sibling has not arrived, stores the block and returns `None`. Otherwise returns the parent block
+    /// and its left and right values. The caller must combine them with [`merge_optional`] and pass the result back.
     pub fn meet(&mut self, block: Block, value: Option<T>) -> Option<(Block, Option<T>, Option<T>)> {
         let sibling = block.sibling();
         let beside = match block.level < root(self.shards).level {
@@ -116,12 +122,12 @@ impl<T> Merger<T> {
         Some((block.parent(), left, right))
     }
 
-    /// The blocks as far as they are merged: on a worker, what it sends.
+    /// Returns the blocks merged so far. A worker sends these to the coordinator.
     pub fn into_blocks(self) -> Vec<(Block, Option<T>)> {
         self.waiting.into_iter().collect()
     }
 
-    /// The total, once every shard is in; else `None`.
+    /// Returns the total, or `None` if some shards are still missing.
     pub fn total(mut self) -> Option<Option<T>> {
         self.waiting.remove(&root(self.shards))
     }

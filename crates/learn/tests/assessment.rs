@@ -1,4 +1,5 @@
-//! Shared passes beside single fits, decisions over more scores than there are cells, draws by row, and DeLong's test beside R.
+//! Model assessment tests: shared passes against individual fits, threshold tuning with binned scores, bootstrap
+//! sampling, and DeLong's test against R.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use crate::common::{Lcg, Rows, assert_independent_of_workers, program, run};
@@ -13,7 +14,7 @@ use sheaf_learn::shard::{Column, EncodedShard, Segment};
 
 const NAMES: [&str; 3] = ["a", "b", "lot"];
 
-/// Two columns that tell the class, and the numbers of the rows.
+/// Returns rows with two features that predict the class, and the row number as a third column.
 fn rows(count: usize, segment: Segment) -> Rows {
     let mut random = Lcg(5);
     let mut draw = || f64::from(random.next()) / 4_294_967_296.0;
@@ -37,10 +38,10 @@ fn penalties_in_one_pass_give_the_models_of_single_fits() {
 fn so_do_many_rows_that_are_asked_roughly_and_those_for_which_that_is_not_enough() {
     let mut rows = rows(30_000, Segment::Train);
     assert_penalties(&rows.shards(4_000));
-    // No row of the first Hessians has it.
+    // A feature that is 0 in all the rows that the first Hessians are estimated from.
     rows.columns[2] = Column::F64((0..30_000).map(|row| f64::from(u8::from(row % 4_000 > 3_500))).collect());
     assert_penalties(&rows.shards(4_000));
-    // Too few of a class for a part of the rows.
+    // A class that is too rare for a subsample of the rows.
     let mut rare = self::rows(30_000, Segment::Train);
     rare.target.iter_mut().flatten().enumerate().filter(|(row, _)| row % 40 != 0).for_each(|(_, class)| *class = 0.0);
     assert_penalties(&rare.shards(4_000));
@@ -83,7 +84,7 @@ fn assert_penalties(shards: &[EncodedShard]) {
             for (params, found) in each.iter().zip(together.as_array().unwrap()) {
                 let alone = run(&*program(algorithm, params.clone(), &NAMES), shards);
                 let of = |fit: &Value, at: usize| fit["model"]["linear"]["coefficients"][at].as_f64().unwrap();
-                assert!((0..3).all(|at| (of(found, at) - of(&alone, at)).abs() < 1e-6), "{params}: {found} beside {alone}");
+                assert!((0..3).all(|at| (of(found, at) - of(&alone, at)).abs() < 1e-6), "{params}: got {found}, expected {alone}");
             }
         }
     }
@@ -107,12 +108,12 @@ fn a_threshold_among_more_scores_than_cells_is_as_good_as_the_best() {
 fn rows_draw_by_their_lots_in_whatever_shards_they_stand() {
     let rows = rows(5_000, Segment::Test);
     let asked = Assessment::of(Task::Binary, vec![model()], 2, Segment::Test, vec!["auc".into(), "recall".into()]);
-    // More than one wave.
+    // 300 replicates need more than one wave.
     let assess = program("assess", json!(Assessment { lots: Some(2), replicates: 300, ..asked }), &NAMES);
     let found = assert_independent_of_workers(&*assess, &rows.shards(700));
     assert_eq!(found, run(&*assess, &rows.shards(5_000)));
     let found: Assessed = serde_json::from_value(found).unwrap();
-    // The number of drawn rows is a Poisson variable, whose variance is its mean.
+    // The size of a replicate is a Poisson variable, whose variance equals its mean.
     let variance = found.replicates.iter().map(|drawn| drawn.rows.abs_diff(5_000).pow(2)).sum::<u64>() / 300;
     assert!((4_000..6_000).contains(&variance), "{variance}");
 }

@@ -1,4 +1,5 @@
-//! k-means and logistic regression of many classes against scikit-learn and glmnet (`tests/reference/make_clusters_reference.py`).
+//! Golden tests of k-means and multinomial logistic regression against scikit-learn and glmnet
+//! (`tests/reference/make_clusters_reference.py`).
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use serde_json::{Value, json};
@@ -87,7 +88,7 @@ fn softmax(mut params: Value) -> (Vec<f64>, Vec<f64>) {
     params["tolerance"] = json!(1e-11);
     let spec = ProgramSpec { name: "logistic_regression".into(), params, schema: schema() };
     let fitted: Fitted = serde_json::from_value(run(spec.build().unwrap().as_ref(), &shards(70)).unwrap()).unwrap();
-    let Model::Softmax(model) = fitted.model else { panic!("many classes") };
+    let Model::Softmax(model) = fitted.model else { panic!("expected a softmax model") };
     (model.intercepts, model.coefficients.concat())
 }
 
@@ -107,7 +108,7 @@ fn many_classes_agree_with_glmnet() {
         let alpha = fit["alpha"].as_f64().unwrap();
         let (intercepts, coefficients) = softmax(json!({"l1": lambda * alpha, "l2": lambda * (1.0 - alpha)}));
         close(&coefficients, &fit["coefficients"].as_array().unwrap().iter().flat_map(numbers).collect::<Vec<_>>(), 1e-6);
-        // They are the same up to a number that all classes share.
+        // The intercepts are only determined up to a constant that all classes share.
         let centred = |all: Vec<f64>| {
             let mean = all.iter().sum::<f64>() / all.len() as f64;
             all.into_iter().map(|x| x - mean).collect::<Vec<_>>()

@@ -1,7 +1,14 @@
-//! What every learner of the registry must hold, whatever it computes: the same bytes for any grouping
-//! of the shards into workers, any order of arrival, any kernel level; resuming, asking twice and losing
-//! caches change nothing; partials that are summed give what merged ones give; bad data is an error that
-//! says what to do. A program of integers with chapters (`conformance/sums.rs`) stands beside the learners.
+//! Conformance tests, which every learner in the registry must pass.
+//!
+//! * The result is bit-for-bit identical for any assignment of shards to workers, order of arrival and SIMD instruction
+//!   set.
+//! * Resuming from a checkpoint, recomputing a partial and losing caches do not change the result.
+//! * Summing partials gives the same result as merging them along the reduction tree.
+//! * Invalid data gives an error that suggests a fix.
+//!
+//!
+//! A synthetic algorithm with integer partials and broadcast variables (`conformance/integer_program.rs`) is tested
+//! alongside the learners.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -148,6 +155,7 @@ fn a_constant_column_gets_zero_and_a_warning() {
     });
 }
 
+/// Asserts that training fails with all `expected` fragments in its message after `corrupt` has modified each shard.
 fn refused(spec: &ProgramSpec, spoil: impl Fn(&mut EncodedShard), expected: &[&str]) {
     let mut shards = shards_of(spec, 64);
     shards.iter_mut().for_each(spoil);
@@ -183,17 +191,17 @@ fn bad_data_is_a_clear_error() {
             let columns = format!("3 feature columns, the schema has {}", spec.schema.features.len());
             refused(spec, |s| s.columns.truncate(3), &[&columns]);
             if spec.name == "isolation_forest" {
-                // It reads neither target nor weight nor offset.
+                // Isolation forests ignore the target, weight and offset.
                 return;
             }
             let weight = |s: &mut EncodedShard| {
-                // A shard's first row, if it is one of training.
+                // Corrupt the first row of the shard, if it is a training row.
                 s.weight.iter_mut().flat_map(|w| w.iter_mut()).take(s.bounds[1].min(1)).for_each(|w| *w = -1.0);
             };
             refused(spec, weight, &["missing, infinite or negative weight"]);
             refused(spec, |s| s.weight = Some(vec![0.0; s.rows].into()), &["the weights of all", "are 0"]);
             if spec.name == "kmeans" {
-                // It reads neither target nor offset.
+                // k-means ignores the target and the offset.
                 return;
             }
             let target = |s: &mut EncodedShard| {

@@ -1,5 +1,6 @@
-//! Forests against scikit-learn's on the same small tables (see `tests/reference/make_forests_reference.py`): one tree of many
-//! classes, columns that say nothing, missing values beside drawn thresholds, and trees that are deep.
+//! Golden tests of forests against scikit-learn on small tables (see `tests/reference/make_forests_reference.py`).
+//!
+//! They cover a multiclass tree, uninformative columns, missing values with random thresholds, and deep trees.
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
@@ -14,7 +15,8 @@ fn reference(name: &str) -> Value {
     all[name].clone()
 }
 
-/// What a forest says of the rows that it was fitted on: each class's share of each row, or the second one's of two.
+/// Fits a forest and returns its probabilities for the training rows: one per class, or only that of the positive class
+/// for binary targets.
 fn shares(name: &str, params: Value, columns: Vec<Vec<f64>>, target: Vec<f64>) -> Vec<f64> {
     let names: Vec<String> = (0..columns.len()).map(|j| format!("x{j}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -48,7 +50,7 @@ fn columns_are_drawn_until_one_parts_the_rows() {
     let want: Vec<f64> = serde_json::from_value(reference("constant")).unwrap();
     let found = shares("extra_trees", json!({"trees": 50}), columns.clone(), class.clone());
     assert!(found.iter().zip(&want).all(|(a, b)| (a - b).abs() < 1e-6), "{found:?}, scikit-learn has {want:?}");
-    // Of three classes as well.
+    // The same holds with three classes.
     let three = class.iter().enumerate().map(|(i, class)| if i == 0 { 2.0 } else { *class }).collect();
     let found = shares("extra_trees", json!({"trees": 50}), columns, three);
     assert!(found.chunks(3).skip(1).step_by(2).all(|row| (row[1] - 1.0).abs() < 1e-12), "{found:?}");
@@ -78,7 +80,7 @@ fn trees_of_many_classes_are_as_deep_as_they_need() {
     assert_eq!(hits as f64 / 60.0, reference("powers").as_f64().unwrap());
 }
 
-/// Classes of more rows than a node keeps as they are, categories, missing values and weights.
+/// Covers nodes too large to be sent as raw rows, as well as categories, missing values and weights.
 #[test]
 fn trees_of_many_classes_are_the_same_on_any_workers() {
     const ROWS: usize = 9_000;

@@ -1,6 +1,8 @@
-//! Pinned functions against answers computed elsewhere: Python's `xxhash` 4.1.0, `mmh3`, scikit-learn 1.9.1's
-//! `FeatureHasher` and the Random123 library's published Philox vectors. Byte layouts were written out by hand
-//! in Python, so a changed tag or length prefix shows here.
+//! Known-answer tests of the stable hash functions and the random number generator.
+//!
+//! The expected values come from Python's `xxhash` 4.1.0, `mmh3`, scikit-learn 1.9.1's `FeatureHasher` and the
+//! published Philox vectors of Random123. The byte layouts were written out separately in Python, so a changed tag or
+//! length prefix fails here.
 
 use sheaf_learn::hash::{FileRows, RandomSplit, ValueHasher, content_row_id, physical_row_id, salted, segment_of, uniform};
 use sheaf_learn::murmur3::{feature_slot, murmur3_32};
@@ -112,7 +114,7 @@ fn slots_as_scikit_learn() {
     assert_eq!(feature_slot(b"category=travel", 1000), (784, 1.0));
     assert_eq!(feature_slot(b"merchant=17", 1000), (468, -1.0));
     assert_eq!(feature_slot(b"", 1000), (0, 1.0));
-    // This name's hash is the smallest i32, whose absolute value is no i32.
+    // This name hashes to `i32::MIN`, whose absolute value does not fit in an `i32`.
     let smallest = b"k=1687656027";
     assert_eq!(murmur3_32(smallest, 0), 1 << 31);
     assert_eq!(feature_slot(smallest, 1000), (648, -1.0));

@@ -1,5 +1,7 @@
-//! Isolation forests against scikit-learn's on the same rows (see `tests/reference/make_isolation_reference.py`): the same
-//! order of scores, the same mean, the same area under the curve; and what is missing, unseen or asked for.
+//! Golden tests of isolation forests against scikit-learn (see `tests/reference/make_isolation_reference.py`).
+//!
+//! They compare the ranking of the scores, their mean and the AUC, and cover missing values, rare categories and
+//! `contamination`.
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
@@ -14,7 +16,7 @@ const FEATURES: usize = 6;
 const EVERY: usize = 8;
 const SHARD: usize = 640;
 
-/// The rows of the reference script, number for number: a column each, and which are anomalies.
+/// Generates exactly the rows of the reference script. Returns the columns and the anomaly flags.
 fn data() -> (Vec<Vec<f32>>, Vec<bool>) {
     let mut random = Lcg(77);
     let mut draw = || f64::from(random.next()) / 4_294_967_296.0;
@@ -47,7 +49,7 @@ fn shards(columns: &[Column]) -> Vec<EncodedShard> {
     let part = |column: &Column, rows: &[usize]| match column {
         Column::F32(x) => Column::F32(rows.iter().map(|&i| x[i]).collect()),
         Column::Code(x) => Column::Code(rows.iter().map(|&i| x[i]).collect()),
-        _ => panic!("numbers and codes"),
+        _ => panic!("expected a numeric or categorical column"),
     };
     let rows: Vec<usize> = (0..ROWS).collect();
     let shard = |(index, rows): (usize, &[usize])| EncodedShard {
@@ -70,7 +72,7 @@ fn plain(columns: &[Vec<f32>]) -> Vec<Column> {
     columns.iter().map(|x| Column::F32(x.clone().into())).collect()
 }
 
-/// Share of pairs of an anomaly and another row that stand in order.
+/// Returns the fraction of (anomaly, normal row) pairs that are ranked correctly.
 fn auc(scores: &[f64], anomalies: &[bool]) -> f64 {
     let of = |kind: bool| scores.iter().zip(anomalies).filter(move |(_, a)| **a == kind).map(|(s, _)| *s);
     let (high, low): (Vec<f64>, Vec<f64>) = (of(true).collect(), of(false).collect());
@@ -79,7 +81,7 @@ fn auc(scores: &[f64], anomalies: &[bool]) -> f64 {
     sum / (high.len() * low.len()) as f64
 }
 
-/// Places in ascending order; equal values share theirs.
+/// Returns the 0-based ascending ranks. Ties get their average rank.
 fn ranks(values: &[f64]) -> Vec<f64> {
     let mut order: Vec<usize> = (0..values.len()).collect();
     order.sort_by(|&a, &b| values[a].total_cmp(&values[b]));
@@ -149,7 +151,7 @@ fn rare_categories_and_rare_gaps_are_anomalies() {
         own.iter().sum::<f64>() / own.len() as f64
     };
     let (rare, gap, other) = (mean(&|i| i % 400 == 7), mean(&|i| i % 400 == 0), mean(&|i| i % 400 == 100));
-    println!("a rare category {rare}, a gap {gap}, others {other}");
+    println!("rare category {rare}, missing value {gap}, others {other}");
     assert!(rare > other + 0.02 && gap > other + 0.02, "{rare} {gap} {other}");
 }
 

@@ -1,5 +1,5 @@
-//! Linear and logistic fits against closed forms, printed R output and scikit-learn (see
-//! `tests/reference/make_linear_reference.py`), with every solver that applies.
+//! Golden tests of linear and logistic regression against closed forms, R and scikit-learn (see
+//! `tests/reference/make_linear_reference.py`), with every applicable solver.
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
@@ -13,7 +13,7 @@ use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
 
 const SHARD: usize = 64;
 
-/// Columns with names, in shards of 64 rows, all of them training rows.
+/// A dataset of named columns, which is divided into shards of 64 training rows.
 struct Data {
     names: Vec<String>,
     columns: Vec<Vec<f64>>,
@@ -46,7 +46,7 @@ impl Data {
 
     fn schema(&self) -> Schema {
         let features = self.names.iter().enumerate().map(|(j, name)| {
-            // Every second column as a `standardize` step would leave it: results must not change.
+            // Shift and scale every second column, as a `standardize` step would. This must not change the results.
             let (shift, scale) = if j % 2 == 0 { (0.0, 1.0) } else { (1.25, 0.5) };
             Feature { name: name.clone(), kind: FeatureKind::Numeric { shift, scale } }
         });
@@ -78,7 +78,7 @@ impl Data {
         (0..self.target.len().div_ceil(SHARD)).map(shard).collect()
     }
 
-    /// Fits; gives the result, and intercept and coefficients on the scale of the columns.
+    /// Fits a model. Returns the result, and the intercept and coefficients on the original scale of the columns.
     fn fit(&self, algorithm: &str, params: Value) -> (FittedLinear, f64, BTreeMap<String, f64>) {
         let spec = ProgramSpec { name: algorithm.into(), params, schema: self.schema() };
         let program = spec.build().unwrap();
@@ -131,14 +131,14 @@ fn weighted_least_squares_of_four_rows() {
     }
 }
 
-/// The schema of columns as they are.
+/// Returns the schema without shifting or scaling.
 fn plain(data: &Data) -> Schema {
     let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
     let features = data.names.iter().map(|name| Feature { name: name.clone(), kind: kind.clone() });
     Schema { features: features.collect(), classes: vec!["malignant".into(), "benign".into()] }
 }
 
-/// Solvers that can be asked for.
+/// Returns the solvers that an algorithm supports.
 fn solvers(algorithm: &str) -> [&'static str; 2] {
     if algorithm == "linear_regression" { ["gram", "lbfgs"] } else { ["newton", "lbfgs"] }
 }
@@ -159,7 +159,7 @@ fn fits_agree_with_scikit_learn() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// What differs, if something does.
+/// Fits one reference case, and returns a description of the mismatch if there is one.
 fn compare(case: &Value, algorithm: &str, solver: &str) -> Option<String> {
     let mut data = Data::csv(case["data"].as_str().unwrap());
     if let Some(k) = case["weights"].as_u64() {
@@ -171,7 +171,7 @@ fn compare(case: &Value, algorithm: &str, solver: &str) -> Option<String> {
     let value = run(spec.build().unwrap().as_ref(), &data.shards()).unwrap();
     let fitted: FittedLinear = serde_json::from_value(value).unwrap();
     let Model::Linear(model) = &fitted.model else { panic!("a linear model") };
-    // Compared on the standardised scale, where coefficients have one size.
+    // Compare on the standardized scale, where the coefficients have similar magnitudes.
     let want: Vec<f64> = case["coefficients"].as_array().unwrap().iter().map(|c| c.as_f64().unwrap()).collect();
     let spread: Vec<f64> = data.columns.iter().map(|c| deviation(c)).collect();
     let size = want.iter().zip(&spread).fold(0.0_f64, |m, (c, s)| m.max((c * s).abs()));
@@ -234,7 +234,8 @@ fn separated_classes_are_told() {
     }
 }
 
-/// Too wide for Newton's steps from the start, and so nearly dependent that L-BFGS crawls.
+/// The data has too many features for `auto` to start with Newton's method, and is so collinear that L-BFGS converges
+/// slowly.
 #[test]
 fn newton_takes_over_where_lbfgs_is_slow() {
     let mut data = Data::csv("tests/data/breast_cancer.csv");

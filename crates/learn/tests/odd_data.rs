@@ -1,5 +1,7 @@
-//! Data that is legal but odd: numbers whose squares overflow, datasets without rows, shards without columns,
-//! segments with one class. Every program answers with a result that holds numbers, or with a clear error.
+//! Edge-case data: numbers whose squares overflow, datasets without rows, shards without columns, and splits with a
+//! single class.
+//!
+//! Every program must return either a finite result or a clear error.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -18,14 +20,14 @@ fn schema(names: &[&str]) -> Schema {
     Schema { features, classes: Vec::new() }
 }
 
-/// Training rows only.
+/// Builds a shard of training rows.
 fn shard(index: u32, columns: Vec<Vec<f64>>, target: Vec<f64>) -> EncodedShard {
     let rows = target.len();
     let columns = columns.into_iter().map(|x| Column::F64(x.into())).collect();
     EncodedShard { index, rows, bounds: [0, rows, rows, rows], columns, target: Some(target.into()), ..Default::default() }
 }
 
-/// The result as text or the error.
+/// Builds and runs a program. Returns the result as JSON, or the error message.
 fn answer(name: &str, params: Value, schema: Schema, shards: &[EncodedShard]) -> Result<String, String> {
     let program = ProgramSpec { name: name.into(), params, schema }.build().map_err(|e| e.to_string())?;
     run(program.as_ref(), shards).map(|v| v.to_string()).map_err(|e| e.to_string())
@@ -81,7 +83,7 @@ fn a_feature_whose_variance_overflows_is_an_error() {
             let mut params = params.clone();
             params["solver"] = json!(solver);
             for size in [1e155, 1e300] {
-                // In one shard, in all of them, and only between them.
+                // The variance overflows within one shard, within all shards, or only when shards are merged.
                 let level = |s: usize| {
                     shard(
                         s as u32,
@@ -118,13 +120,13 @@ fn known(task: &str) -> Vec<&'static str> {
     metrics::known(serde_json::from_value::<Task>(json!(task)).unwrap())
 }
 
-/// The schema with the classes that these parameters speak of.
+/// Returns the schema with two classes if the parameters specify a multiclass task.
 fn with_classes(schema: &Schema, params: &Value) -> Schema {
     let many = ["task", "objective"].iter().any(|key| params[*key] == "multiclass");
     Schema { classes: if many { vec!["a".into(), "b".into()] } else { Vec::new() }, ..schema.clone() }
 }
 
-/// Parameters of every program, once for each thing it may do.
+/// Returns parameter sets that cover each mode of a program.
 fn variants(name: &str, schema: &Schema) -> Vec<Value> {
     let linear = |task: &str| {
         let coefficients = vec![0.5; schema.width()];
@@ -201,12 +203,13 @@ fn variants(name: &str, schema: &Schema) -> Vec<Value> {
         }
         "profile" => vec![json!({"draw": draw})],
         "predictions" => ["regression", "binary"].map(|task| json!({"model": linear(task)["model"], "draw": draw})).to_vec(),
-        other => panic!("say with which parameters `{other}` is tried"),
+        other => panic!("add test parameters for `{other}`"),
     }
 }
 
-/// Every program on these shards with these columns: no panic, and no number that JSON cannot hold. A metric that
-/// is null has its reason; a moment that does not fit into a number is null, as documented.
+/// Runs every program on the shards, and asserts that none panics or returns a non-finite number.
+///
+/// Null is allowed only for a metric that has a reason, and for a moment that overflows, as documented.
 fn everything(columns: &[&str], shards: &[EncodedShard]) -> Vec<(String, Result<String, String>)> {
     let mut out = Vec::new();
     for entry in ALGORITHMS {
@@ -291,7 +294,7 @@ fn shards_without_columns_are_answered() {
 
 #[test]
 fn odd_segments_are_answered() {
-    // Segments by their number of rows; targets that leave one class in some of them; weights of any size.
+    // Vary the split sizes, the targets (so that some splits have one class) and the magnitude of the weights.
     for bounds in [[0, 4, 4, 4], [0, 0, 0, 4], [0, 1, 2, 4], [0, 3, 4, 4]] {
         for target in [[0.0, 1.0, 0.0, 1.0], [1.0; 4], [0.0; 4], [1.0, 0.0, 0.0, 0.0]] {
             for weight in
@@ -328,17 +331,17 @@ fn metrics_that_overflow_have_a_reason() {
     };
     let found = measure("regression", &[of([1e155, -1e155], 1.0)]);
     assert_eq!(found["segments"]["train"]["mse"], Value::Null);
-    assert_eq!(found["undefined"]["train"]["mse"], json!("the value is too large for a number"));
-    assert_eq!(found["undefined"]["train"]["r2"], json!("the variance of the target is too large for a number"));
+    assert_eq!(found["undefined"]["train"]["mse"], json!("the value is too large to represent"));
+    assert_eq!(found["undefined"]["train"]["r2"], json!("the variance of the target is too large to represent"));
     assert_eq!(found["segments"]["train"]["mae"], json!(1e155));
-    // The variance overflows only where two shards meet.
+    // The variance overflows only when the two shards are merged.
     let found = measure("regression", &[of([1e155; 2], 1.0), of([-1e155; 2], 1.0)]);
-    assert_eq!(found["undefined"]["train"]["r2"], json!("the variance of the target is too large for a number"));
+    assert_eq!(found["undefined"]["train"]["r2"], json!("the variance of the target is too large to represent"));
     for task in ["binary", "regression"] {
         let found = measure(task, &[of([0.0, 1.0], 1e308), of([1.0, 0.0], 1e308)]);
         for name in known(task) {
             assert_eq!(found["segments"]["train"][name], Value::Null, "{found}");
-            assert_eq!(found["undefined"]["train"][name], json!("the sum of the weights is too large for a number"));
+            assert_eq!(found["undefined"]["train"][name], json!("the sum of the weights is too large to represent"));
         }
     }
     let error = answer("target_summary", json!({}), schema(&["x"]), &[of([0.0, 1.0], 1e308)]).unwrap_err();

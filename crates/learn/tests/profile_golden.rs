@@ -1,5 +1,6 @@
-//! The profile of training rows against pandas, numpy and scipy (see `tests/reference/make_profile_reference.py`), for any
-//! number of workers, and drawn rows against all; predictions described by themselves and beside metrics.
+//! Golden tests of data profiles against pandas, NumPy and SciPy (see `tests/reference/make_profile_reference.py`).
+//!
+//! They also cover any number of workers, the accuracy of sampling, and prediction profiles with and without metrics.
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
@@ -14,7 +15,7 @@ use sheaf_learn::statistics::profile::{ColumnProfile, PROBABILITIES, ProfileOutp
 const ROWS: usize = 3_000;
 const NAMES: [&str; 3] = ["amount", "small", "category"];
 
-/// The columns of the reference script, number for number, and behind each row one of another segment.
+/// Generates exactly the columns of the reference script as training rows, each followed by a test row.
 fn dataset() -> Rows {
     let mut random = Lcg(23);
     let (mut amount, mut small, mut category) = (Vec::new(), Vec::new(), Vec::new());
@@ -85,7 +86,8 @@ fn columns_are_what_pandas_says() {
     }
 }
 
-/// Training rows `x` = a bell without an end, `k` = one of many codes, of which the first has a fifth of all rows.
+/// Generates training rows with a heavy-tailed column `x` and a high-cardinality column `k`, in which code 0 covers a
+/// fifth of the rows.
 fn many(rows: usize) -> Rows {
     let mut random = Lcg(5);
     let mut draw = || f64::from(random.next()) / 4_294_967_296.0;
@@ -107,9 +109,9 @@ fn drawn_rows_stand_for_all() {
     let mut all: Vec<f64> = (0..ROWS).map(|row| rows.columns[0].number(row).unwrap()).collect();
     all.sort_by(f64::total_cmp);
     let (x, k) = (&output.columns[0], &output.columns[1]);
-    assert!(!x.exact && x.sampled.abs_diff(SAMPLE) < SAMPLE / 20, "{} rows were drawn", x.sampled);
+    assert!(!x.exact && x.sampled.abs_diff(SAMPLE) < SAMPLE / 20, "{} rows were sampled", x.sampled);
     let numbers = x.numbers.as_ref().unwrap();
-    assert_eq!((numbers.min, numbers.max), (all.first().copied(), all.last().copied()), "these are of all rows");
+    assert_eq!((numbers.min, numbers.max), (all.first().copied(), all.last().copied()), "the minimum and maximum cover all rows");
     for (probability, quantile) in PROBABILITIES.iter().zip(&numbers.quantiles) {
         let share = all.partition_point(|value| value < quantile) as f64 / ROWS as f64;
         assert!((share - probability).abs() < 0.012, "{share} instead of {probability}");
@@ -141,7 +143,7 @@ fn columns_that_are_many_take_steps_and_give_the_same() {
     assert_eq!(many.moments, moments);
 }
 
-/// A model of two classes over `x` and `k`, and shards with a target.
+/// Returns a `predictions` spec with a binary model over `x` and `k`, and shards with a target.
 fn scored(rows: usize) -> (ProgramSpec, Vec<EncodedShard>) {
     let mut rows = many(rows);
     rows.target = Some((0..rows.segments.len()).map(|i| f64::from(u8::from(i % 3 == 0))).collect());

@@ -1,5 +1,7 @@
-//! Rankings: metrics against scikit-learn, rankers against LightGBM at equal parameters (NDCG@10 within 0.5 % of what it
-//! reaches on the same rows), and metrics for any number of workers (`tests/reference/make_ranking_reference.py`).
+//! Golden tests of learning to rank (`tests/reference/make_ranking_reference.py`).
+//!
+//! Metrics are compared with scikit-learn, also across shard sizes. Rankers must reach an NDCG@10 within 0.5% of
+//! LightGBM's with the same parameters and rows.
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
@@ -12,7 +14,7 @@ use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
 const QUERIES: u32 = 800;
 const NUMERIC: usize = 8;
 
-/// Rows of queries, number for number those of the script.
+/// Query groups, generated exactly as in the reference script.
 #[derive(Default)]
 struct Data {
     numeric: Vec<Vec<f32>>,
@@ -66,7 +68,8 @@ impl Data {
         out
     }
 
-    /// Whole queries that are wanted as shards of at least `least` rows, all of one segment.
+    /// Returns the queries that satisfy `wanted` as shards of at least `min_rows` rows, all in one data split. A query
+    /// is never divided.
     fn shards(&self, least: usize, wanted: impl Fn(u32) -> bool, weighted: bool, test: bool) -> Vec<EncodedShard> {
         let mut cuts: Vec<Vec<usize>> = vec![Vec::new()];
         for run in runs(&self.query, 0..self.query.len()).filter(|run| wanted(self.query[run.start])) {
@@ -141,12 +144,12 @@ fn what_cannot_be_ranked_is_said() {
     };
     let mut shards = data.shards(64, |_| true, false, true);
     shards[1].target = Some(vec![0.5; shards[1].rows].into());
-    assert!(build(&shards).contains("no whole number from 0 to 31"), "{}", build(&shards));
+    assert!(build(&shards).contains("not an integer from 0 to 31"), "{}", build(&shards));
     shards[0].query = None;
     assert!(build(&shards).contains("no target or query"), "{}", build(&shards));
 }
 
-/// NDCG@10 of all queries, each scored by the model of the other three quarters.
+/// Returns the mean NDCG@10 over all queries under 4-fold cross-validation.
 fn ndcg(data: &Data, params: &Value, weighted: bool) -> f64 {
     let schema = schema((0..NUMERIC).map(|j| format!("x{j}")));
     let (mut sum, mut queries, mut ranked) = (0.0, 0.0, Ranked::default());
@@ -179,7 +182,7 @@ fn queries_are_ranked_as_well_as_by_lightgbm() {
     check("lambdarank_weighted_ndcg@10", json!({"objective": "lambdarank", "trees": 60}), true);
 }
 
-/// Average precision of labels above 2 gets better by boosting it than by chance, and its loss falls.
+/// With labels above 2 counted as relevant, boosting the `map` objective reduces its loss substantially.
 #[test]
 fn average_precision_is_learnt() {
     let mut data = Data::queries();

@@ -1,5 +1,7 @@
-//! Reduce-scatter in one process: trees are the same as without it, for any number of owners and through the loss of their
-//! caches, and the coordinator receives far fewer bytes.
+//! Reduce-scatter tests, simulated in one process.
+//!
+//! The trees must be identical to those of a run without reduce-scatter, for any number of partition owners and even if
+//! owners lose their caches. The coordinator must receive far fewer bytes.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -19,12 +21,13 @@ use sheaf_learn::trees::batch::Limits;
 
 use crate::common::Lcg;
 
-/// A run with reduce-scatter.
+/// The result and statistics of a run with reduce-scatter.
 #[derive(Debug, Default)]
 pub struct ExchangeOutcome {
     pub result: String,
-    /// The number of steps that were exchanged, and of those that failed.
+    /// The number of steps that used reduce-scatter.
     pub exchanged: usize,
+    /// The number of those steps that failed.
     pub aborted: usize,
     /// The bytes of partials and results that reached the coordinator.
     pub received: usize,
@@ -165,12 +168,13 @@ fn build_program(name: &str, params: Value, classes: usize) -> Box<dyn Program> 
     ProgramSpec { name: name.into(), params, schema: create_schema(classes) }.build().unwrap()
 }
 
-/// Compares runs with several numbers of owners, changing numbers, and lost caches, with the run of one process.
+/// Asserts that runs with various numbers of owners, a changing number of owners, and lost caches all match a
+/// single-process run. Returns the number of steps aborted by lost caches.
 fn assert_same_trees(program: &dyn Program, shards: &[EncodedShard], name: &str) -> usize {
     let expected = run(program, shards).unwrap().to_string();
     for workers in [1, 3, 16] {
         let outcome = run_exchanged(program, shards, |_| workers, |_| false);
-        assert!(outcome.result == expected, "{name}: {workers} owners give other trees");
+        assert!(outcome.result == expected, "{name}: the trees differ with {workers} owners");
         assert!(
             outcome.exchanged > 3 && outcome.aborted == 0,
             "{name}: {} steps, {} aborted",
@@ -179,9 +183,9 @@ fn assert_same_trees(program: &dyn Program, shards: &[EncodedShard], name: &str)
         );
     }
     let changing = run_exchanged(program, shards, |attempt| [4, 4, 4, 0, 0, 4, 4, 5, 5, 2][attempt % 10], |_| false);
-    assert!(changing.result == expected && changing.aborted == 0, "{name}: a changing cluster gives other trees");
+    assert!(changing.result == expected && changing.aborted == 0, "{name}: the trees differ on a changing cluster");
     let losing = run_exchanged(program, shards, |_| 4, |attempt| attempt % 3 == 0);
-    assert!(losing.result == expected, "{name}: lost caches give other trees");
+    assert!(losing.result == expected, "{name}: the trees differ after caches were lost");
     losing.aborted
 }
 
@@ -210,7 +214,7 @@ fn owners_grow_the_trees_of_one_process() {
 fn owners_handle_wide_sums_several_ranges_and_small_limits() {
     let params = serde_json::from_value(json!({"objective": "binary", "trees": 1, "max_leaves": 24})).unwrap();
     let mut boosting = from_params(&params, &create_schema(2), Level::detect()).unwrap();
-    // Sums of more than 65,536 rows have a wider form.
+    // Sums over more than 65,536 rows use a wider representation.
     assert_same_trees(&Erased(boosting.clone()), &generate_shards(150_000, 2), "many rows");
     for limits in [Limits { range: 8, ..Limits::default() }, Limits { cells: 9_000, kept: 5_000, ..Limits::default() }] {
         boosting.settings.limits = limits;

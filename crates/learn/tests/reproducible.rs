@@ -1,5 +1,8 @@
-//! Exact sums: against a plain big integer, in any order, split, merged and taken away again, and against values that
-//! others have computed.
+//! Property tests of exact floating-point summation.
+//!
+//! The sums are compared with a simple big integer implementation, and must not depend on the order of the rows, on how
+//! they are partitioned and merged, or on rows that are added and then retracted. `known_values` compares them with
+//! published results.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -11,12 +14,12 @@ use proptest::prelude::*;
 use sheaf_learn::kernels::Level;
 use sheaf_learn::reproducible::{Exact, Fit, Of, Pair, Spread, Sums, Total, add_column, add_products};
 
-/// 2^e for the exponents of normal f64.
+/// Returns 2^e for an exponent in the normal range of `f64`.
 fn power(e: i32) -> f64 {
     f64::from_bits(((e + 1023) as u64) << 52)
 }
 
-/// Values of all kinds: of everyday size, of any bits, of few bits, zeros, neighbours of the limits.
+/// Generates a mix of values: everyday magnitudes, arbitrary bit patterns, short mantissas, zeros and extreme values.
 fn value() -> impl Strategy<Value = f64> {
     prop_oneof![
         6 => -1e6..1e6f64,
@@ -31,7 +34,7 @@ fn column() -> impl Strategy<Value = Vec<f64>> {
     prop::collection::vec(value(), 0..60)
 }
 
-/// Values that a window holds, as most columns are.
+/// Generates columns with a narrow range of magnitudes, like most real columns.
 fn tame() -> impl Strategy<Value = Vec<f64>> {
     prop::collection::vec(-1e3..1e3f64, 0..60)
 }
@@ -55,7 +58,8 @@ fn of<const C: usize, S: Sums<C>>(rows: &[[f64; C]]) -> S {
     sums
 }
 
-/// Rows in another order, split into parts that are merged as a tree, some of them by their bytes.
+/// Shuffles the rows, divides them into `parts` parts, and merges their sums pairwise, some through their serialized
+/// form.
 fn merged<const C: usize, S: Sums<C>>(rows: &[[f64; C]], order: &[prop::sample::Index], parts: usize) -> S {
     let mut rows = rows.to_vec();
     for (i, index) in order.iter().enumerate().take(rows.len()) {
@@ -82,7 +86,7 @@ fn merged<const C: usize, S: Sums<C>>(rows: &[[f64; C]], order: &[prop::sample::
     level.pop().unwrap_or_default()
 }
 
-/// Sums after all, `extra` added before and taken away after it.
+/// Returns the sums of `rows`, with `extra` added before them and retracted afterwards.
 fn retracted<const C: usize, S: Sums<C>>(rows: &[[f64; C]], extra: &[[f64; C]]) -> S {
     let mut sums: S = of(extra);
     rows.iter().for_each(|row| {
@@ -113,7 +117,7 @@ fn total(column: &[f64]) -> Integer {
     column.iter().fold(Integer::default(), |sum, x| sum.plus(&Integer::scaled(*x)))
 }
 
-/// n · Σxy − Σx · Σy, times 2^(2 · SCALE).
+/// Returns n · Σxy − Σx · Σy, scaled by 2^(2 · SCALE).
 fn centred(x: &[f64], y: &[f64]) -> Integer {
     let products = x.iter().zip(y).map(|(x, y)| Integer::scaled(*x).times(&Integer::scaled(*y)));
     let sum = products.fold(Integer::default(), |sum, p| sum.plus(&p));
@@ -133,7 +137,7 @@ proptest! {
                 let nearest = |x: f64| is_nearest(x, &exact, &Integer::count(1), SCALE);
                 prop_assert!(nearest(sum), "{sum:e} of {column:?}");
 let others = [sum.next_up(), sum.next_down()].into_iter().filter(|x| *x != sum);
-                prop_assert!(!others.into_iter().any(nearest), "the reference knows neighbours apart");
+                prop_assert!(!others.into_iter().any(nearest), "the reference must distinguish neighboring floats");
                 let mean = sums.mean().unwrap();
                 prop_assert!(is_nearest(mean, &exact, &Integer::count(column.len() as u64), SCALE), "mean {mean:e} of {column:?}");
             }
@@ -208,7 +212,7 @@ let others = [sum.next_up(), sum.next_down()].into_iter().filter(|x| *x != sum);
 
     #[test]
     fn long_columns_add_up_as_their_terms(seed in any::<u64>(), length in 0..5000usize, wide in 0..3u32) {
-        // Of one magnitude, of many, and with a few that no block can hold beside the others.
+        // The terms have one magnitude, many magnitudes, or a few outliers too small to share a block with the others.
         let draw = |i: usize, bits: u32| (seed ^ (i as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> (64 - bits);
         let term = |i: usize| {
             let x = draw(i, 53) as f64 * power(-52) - 1.0;

@@ -1,4 +1,4 @@
-//! Statistics against plain code over all rows at once, against numpy, and for any number of workers.
+//! Tests of the distributed statistics against straightforward in-memory code and NumPy, for any number of workers.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -18,7 +18,7 @@ use sheaf_learn::statistics::vocabulary::{VocabularyOutput, VocabularyValue};
 
 const COLUMNS: [&str; 4] = ["amount", "small", "category", "constant"];
 
-/// Rows with missing values, infinities, ties, heavy tails and nulls; about 60/20/20 in the segments.
+/// Generates rows with missing values, infinities, ties, heavy tails and nulls, split about 60/20/20.
 fn dataset(rows: usize) -> Rows {
     let mut random = Lcg(1);
     let mut out = Rows::default();
@@ -51,7 +51,7 @@ fn dataset(rows: usize) -> Rows {
     out
 }
 
-/// Shards of 64 rows with an empty one among them.
+/// Returns shards of 64 rows, with an empty shard inserted.
 fn shards(rows: &Rows) -> Vec<EncodedShard> {
     let mut shards = rows.shards(64);
     shards.insert(3, EncodedShard { columns: shards[0].columns.iter().map(empty).collect(), ..EncodedShard::default() });
@@ -66,7 +66,7 @@ fn empty(column: &Column) -> Column {
     }
 }
 
-/// Values of a column in a segment.
+/// Returns the values of a column in one data split.
 fn of(rows: &Rows, column: usize, segment: Segment) -> Vec<f64> {
     let picked = rows.segments.iter().enumerate().filter(|(_, s)| **s == segment);
     picked.map(|(i, _)| rows.columns[column].number(i).unwrap()).collect()
@@ -121,7 +121,7 @@ fn moments_that_do_not_exist_are_absent() {
 #[test]
 fn vocabulary_is_sorted_and_counted() {
     let rows = dataset(700);
-    let Column::Bytes { codes, values } = &rows.columns[2] else { panic!("the third column is bytes") };
+    let Column::Bytes { codes, values } = &rows.columns[2] else { panic!("the third column should hold strings") };
     for choice in ["train", "all"] {
         let params = json!({"segment": choice, "limit": 5});
         let result = assert_independent_of_workers(&*program("vocabulary", params, &COLUMNS), &shards(&rows));
@@ -136,7 +136,7 @@ fn vocabulary_is_sorted_and_counted() {
                 None => nulls += 1,
             }
         }
-        let [column] = &output.columns[..] else { panic!("one bytes column") };
+        let [column] = &output.columns[..] else { panic!("expected one string column") };
         assert_eq!((column.name.as_str(), column.nulls), ("category", nulls));
         assert_eq!(column.rows, nulls + expected.values().sum::<u64>());
         let found: Vec<_> = column.values.iter().map(|e| (e.value.0.clone(), e.count)).collect();
@@ -302,6 +302,6 @@ fn wrong_parameters_are_refused() {
         ("counts", json!({"x": 1})),
         ("duplicates", json!({"per_pass": -1})),
     ] {
-        assert!(build(name, params.clone()).is_some(), "{name} takes {params}");
+        assert!(build(name, params.clone()).is_some(), "{name} should reject {params}");
     }
 }

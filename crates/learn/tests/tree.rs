@@ -1,12 +1,14 @@
-//! The reduction tree: any partition of the shards, any order of arrival, gives the plain reduction; a cover is
-//! complete, aligned and as small as it can be.
+//! Property tests of the reduction tree.
+//!
+//! Any partition of the shards and any order of arrival must give the same result as the sequential reduction. The
+//! blocks that cover a range must be complete, aligned and as few as possible.
 
 use std::convert::Infallible;
 
 use proptest::prelude::*;
 use sheaf_learn::tree::{Block, Merger, cover, reduce, root};
 
-/// Shows the shape of the tree: any other bracketing gives another text.
+/// A merge that records the shape of the tree, so that any other grouping gives a different string.
 fn merge(left: String, right: String) -> Result<String, Infallible> {
     Ok(format!("({left} {right})"))
 }
@@ -15,7 +17,7 @@ fn leaves(present: &[bool]) -> Vec<Option<String>> {
     present.iter().enumerate().map(|(i, p)| p.then(|| i.to_string())).collect()
 }
 
-/// The definition: halves at the largest power of two below, missing leaves are nothing.
+/// Reduces by the definition: split at half of the power-of-two `width`, and skip missing leaves.
 fn by_definition(leaves: &[Option<String>], width: usize) -> Option<String> {
     if width == 1 {
         return leaves.first().cloned().flatten();
@@ -27,7 +29,7 @@ fn by_definition(leaves: &[Option<String>], width: usize) -> Option<String> {
     }
 }
 
-/// Smallest number of aligned blocks (cut at the end) for a range, by trying every first block.
+/// Returns the minimum number of aligned blocks (truncated at the last shard) that cover a range, by exhaustive search.
 fn fewest(range: std::ops::Range<u32>, shards: u32) -> usize {
     if range.is_empty() {
         return 0;
@@ -37,7 +39,7 @@ fn fewest(range: std::ops::Range<u32>, shards: u32) -> usize {
     ends.filter(|end| *end <= range.end).map(|end| 1 + fewest(end..range.end, shards)).min().expect("level 0 fits")
 }
 
-/// Sorted cut points from 0 to `shards`.
+/// Returns sorted cut points from 0 to `shards`.
 fn cuts(shards: usize, inner: &[usize]) -> Vec<usize> {
     let mut cuts: Vec<usize> = inner.iter().map(|c| c % (shards + 1)).chain([0, shards]).collect();
     cuts.sort_unstable();

@@ -1,5 +1,6 @@
-//! Trees side by side, and histograms in ranges of features: whatever the limits, the trees are the same; a batch takes
-//! the steps of one tree.
+//! Tests of growing trees in batches and building histograms in feature ranges.
+//!
+//! The memory limits must not change the trees, and a batch must take no more steps than a single tree.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -28,7 +29,7 @@ fn schema() -> Schema {
     Schema { features, classes: (0..CLASSES).map(|c| format!("class {c}")).collect() }
 }
 
-/// Classes by features that stand far apart.
+/// Generates shards whose class depends on features with distant indices, so that they fall in different ranges.
 fn shards() -> Vec<EncodedShard> {
     let mut random = Lcg(31);
     let shard = |index: usize| {
@@ -68,7 +69,7 @@ fn boosting(params: Value) -> Boosting {
     from_params(&params, &schema(), Level::detect()).unwrap()
 }
 
-/// The same as a forest.
+/// Like `boosting`, but configured as a forest.
 fn forest(params: Value, random_thresholds: bool) -> Boosting {
     let mut out = boosting(params);
     out.objective = Objective::Shares(Shares { classes: CLASSES as u32 });
@@ -80,7 +81,7 @@ fn forest(params: Value, random_thresholds: bool) -> Boosting {
     out
 }
 
-/// The result and the number of steps; with `restart` the state goes through bytes before each step.
+/// Returns the result and the number of steps. With `restart`, the state is serialized and reloaded before each step.
 fn fit(boosting: &Boosting, limits: Limits, shards: &[EncodedShard], restart: bool) -> (String, usize) {
     let mut boosting = boosting.clone();
     boosting.settings.limits = limits;
@@ -102,13 +103,13 @@ fn fit(boosting: &Boosting, limits: Limits, shards: &[EncodedShard], restart: bo
             step.accumulate(shard, local, &mut total).unwrap();
         }
         drop(step);
-        // What comes from another process is bytes.
+        // Serialize the total, as if it came from another process.
         let total = total.map(|t| program.read(&t.encode()).unwrap());
         if program.update(&mut state, total).unwrap() == Progress::Done {
             return (program.finish(state).unwrap().to_string(), steps);
         }
     }
-    unreachable!("a fit ends")
+    unreachable!("the loop returns when training is done")
 }
 
 fn cases() -> Vec<(&'static str, Boosting)> {
@@ -137,7 +138,7 @@ fn limits_change_no_tree() {
         let (want, steps) = fit(&boosting, usual, &shards, false);
         let check = |what: &str, limits: Limits, restart: bool| {
             let (found, more) = fit(&boosting, limits, &shards, restart);
-            assert!(found == want, "{name}: {what} gives other trees");
+            assert!(found == want, "{name}: the trees differ with {what}");
             assert!(more >= steps, "{name}: {what} takes {more} steps where {steps} were enough");
             more
         };
@@ -145,8 +146,8 @@ fn limits_change_no_tree() {
         assert!(single > steps + steps / 2, "{name}: {single} steps where a batch takes {steps}");
         check("two trees at a time", Limits { trees: 2, ..usual }, true);
         check("a histogram at a time", Limits { cells: 1, ..usual }, false);
-        check("some histograms at a time, none kept", Limits { cells: 400_000, kept: 0, ..usual }, false);
-        check("few histograms kept", Limits { kept: 60_000, ..usual }, true);
+        check("some histograms at a time, none cached", Limits { cells: 400_000, kept: 0, ..usual }, false);
+        check("few histograms cached", Limits { kept: 60_000, ..usual }, true);
         for (range, count) in [(8, 7), (24, 3), (32, 2)] {
             assert_eq!(sheaf_learn::trees::ranges::ranges(FEATURES, range).len(), count);
             check("ranges", Limits { range, ..usual }, false);
@@ -159,6 +160,7 @@ fn limits_change_no_tree() {
 fn a_batch_takes_the_steps_of_one_tree() {
     let shards = shards();
     let (_, many) = fit(&cases().remove(3).1, Limits::default(), &shards, false);
-    // Survey, two samples of columns, gradients, six levels at most, leaves, losses.
+    // The steps are the statistics pass, two for sampling the columns, the gradients, at most six tree levels, the
+    // leaves and the losses.
     assert!(many <= 1 + 2 + 1 + 6 + 1 + 1, "{many}");
 }

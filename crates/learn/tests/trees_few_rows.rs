@@ -1,5 +1,7 @@
-//! Trees on few rows: categories of twenty rows each, values that lie between those of training, values that f32 numbers do
-//! not tell apart, thresholds that are drawn by value, and what is expected of a row of which nothing is known.
+//! Tests of trees on small datasets.
+//!
+//! They cover categories with twenty rows each, values between the training values, values that `f32` cannot
+//! distinguish, random thresholds, and the base value of SHAP contributions.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -36,7 +38,7 @@ fn scores(model: &TreeModel, shard: &EncodedShard) -> Vec<f64> {
     model.scores(&schema(&shard.columns), shard, 0..shard.rows, model.trees.len())
 }
 
-/// Share of the target's variance that a model says.
+/// Returns the fraction of the target's variance that a model explains.
 fn r2(model: &TreeModel, shard: &EncodedShard) -> f64 {
     let y = shard.target.as_deref().unwrap();
     let mean = y.iter().sum::<f64>() / y.len() as f64;
@@ -44,7 +46,7 @@ fn r2(model: &TreeModel, shard: &EncodedShard) -> f64 {
     1.0 - left / y.iter().map(|y| (y - mean) * (y - mean)).sum::<f64>()
 }
 
-/// 120 rows of six shops that say all.
+/// Returns 120 rows of six shops, where the shop determines the target.
 fn shops() -> EncodedShard {
     shard(vec![Column::Code((0..120).map(|i| i % 6).collect())], (0..120).map(|i| f64::from(i % 6)).collect())
 }
@@ -54,7 +56,7 @@ fn twenty_rows_of_a_category_are_enough() {
     let shops = shops();
     for name in FORESTS {
         let (model, result) = fit(name, json!({"task": "regression"}), &shops);
-        // Some drawn groups of shops have equal means: there a tree ends.
+        // Some random groups of shops have equal means, and a tree stops growing there.
         assert!(r2(&model, &shops) > 0.97, "{name}: {}", r2(&model, &shops));
         assert_eq!(result["warnings"], json!([]));
     }
@@ -67,7 +69,8 @@ fn twenty_rows_of_a_category_are_enough() {
 
 #[test]
 fn a_value_between_two_groups_belongs_to_the_nearer() {
-    // Rows of group a have 0 or 100, those of group b all values between. scikit-learn's threshold is 50.
+    // In the first group, x is 0 or 100. In the second, it takes every value in between. scikit-learn's threshold
+    // is 50.
     let (mut group, mut x, mut y) =
         (vec![0.0f32; 200], [[0.0f32; 100], [100.0; 100]].concat(), [[0.0; 100], [10.0; 100]].concat());
     for i in 0..1_010 {
@@ -93,7 +96,7 @@ fn seconds_of_a_minute_are_told_apart() {
         let (model, _) = fit(name, json!({"task": "regression"}), &rows);
         assert!(r2(&model, &rows) > 0.999, "{name}: {}", r2(&model, &rows));
         assert_eq!(model.trees[0].threshold[0], 1_750_000_029.5);
-        // Contributions take the same way.
+        // Contributions must follow the same path through the tree.
         let all = contributions(&model, &schema(&rows.columns), &rows, 0..9);
         for (sum, score) in all.chunks(2).map(|row| row[0] + row[1]).zip(scores(&model, &rows)) {
             assert!((sum - score).abs() < 1e-9, "{sum} {score}");
@@ -113,7 +116,7 @@ fn leaves_of_three_rows_part_eight() {
 
 #[test]
 fn drawn_thresholds_are_even_among_values() {
-    // Between 0 and 1 lies a hundredth of the values, between two of the three ranks a half.
+    // The gap between 0 and 1 is 1% of the value range, but half of the gaps between ranks.
     let x: Vec<f64> = (0..300).map(|i| [0.0, 1.0, 100.0][i % 3]).collect();
     let rows = shard(vec![Column::F64(x.clone().into())], x);
     let (model, _) = fit("extra_trees", json!({"task": "regression", "trees": 2_000, "max_depth": 1}), &rows);
@@ -123,7 +126,7 @@ fn drawn_thresholds_are_even_among_values() {
 
 #[test]
 fn contributions_start_from_the_mean_score() {
-    // A rare class that depends on x; rows of a third weigh more.
+    // A rare class that depends on x. A third of the rows have a higher weight.
     let x: Vec<f64> = (0..2_000).map(|i| f64::from(i * 7_919 % 2_003)).collect();
     let y = x.iter().enumerate().map(|(i, x)| if *x > 1_800.0 && i % 4 > 0 { 1.0 } else { 0.0 }).collect();
     let weight: Vec<f64> = (0..2_000).map(|i| if i % 3 == 0 { 2.5 } else { 1.0 }).collect();

@@ -1,5 +1,7 @@
-//! Boosted trees against LightGBM at equal parameters: test metrics within 0.001 AUC or 0.5 % of what it reaches on the
-//! same rows (see `tests/reference/make_trees_reference.py`).
+//! Golden tests of gradient boosting against LightGBM with the same parameters and rows (see
+//! `tests/reference/make_trees_reference.py`).
+//!
+//! Test metrics must be within 0.001 AUC, or 0.5% for losses, of LightGBM's.
 
 #![expect(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests read reference files")]
 
@@ -12,7 +14,7 @@ const NUMERIC: usize = 8;
 const LEVELS: usize = 24;
 const SHARD: usize = 1_536;
 
-/// The rows of the reference script, number for number.
+/// The dataset, generated exactly as in the reference script.
 struct Data {
     numeric: Vec<Vec<f32>>,
     category: Vec<u32>,
@@ -44,7 +46,7 @@ impl Data {
         out
     }
 
-    /// Rows as shards, three of four of them to train on, or the others.
+    /// Returns the training rows (three of every four) or the held-out rows as shards.
     fn shards(&self, target: &[f64], categories: bool, train: bool) -> Vec<EncodedShard> {
         let rows: Vec<usize> = (0..ROWS).filter(|i| (i % 4 != 0) == train).collect();
         let shard = |(index, rows): (usize, &[usize])| {
@@ -72,7 +74,8 @@ fn schema(categories: bool) -> Schema {
     Schema { features: numeric.chain(category).collect(), classes: Vec::new() }
 }
 
-/// Targets and predictions of the rows that were kept back; of classes row after row.
+/// Trains a model and returns the targets and predictions of the held-out rows. Multiclass probabilities are in
+/// row-major order.
 fn fit(data: &Data, target: &[f64], categories: bool, params: Value) -> (Vec<f64>, Vec<f64>) {
     let mut schema = schema(categories);
     if params["objective"] == "multiclass" {
@@ -92,7 +95,7 @@ fn reference() -> Value {
     serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap()
 }
 
-/// Share of pairs of a positive and a negative row that stand in order; ties count half.
+/// Returns the fraction of (positive, negative) pairs that are ranked correctly. Ties count as one half.
 fn auc((target, score): (Vec<f64>, Vec<f64>)) -> f64 {
     let mut order: Vec<usize> = (0..score.len()).collect();
     order.sort_by(|&a, &b| score[a].total_cmp(&score[b]));
@@ -119,21 +122,21 @@ fn poisson_deviance(pairs: (Vec<f64>, Vec<f64>)) -> f64 {
     2.0 * mean(&pairs, |y, p| if y > 0.0 { y * (y / p).ln() - y + p } else { p })
 }
 
-/// Higher is better, up to 0.001.
+/// Asserts that a higher-is-better metric is at most 0.001 below LightGBM's.
 fn at_least(name: &str, found: f64) {
     let want = reference()[name].as_f64().unwrap();
     println!("{name}: {found} where LightGBM has {want}");
     assert!(found > want - 0.001, "{name}: {found}, LightGBM has {want}");
 }
 
-/// Lower is better, up to half a percent.
+/// Asserts that a lower-is-better metric is at most 0.5% above LightGBM's.
 fn at_most(name: &str, found: f64) {
     let want = reference()[name].as_f64().unwrap();
     println!("{name}: {found} where LightGBM has {want}");
     assert!(found < want * 1.005, "{name}: {found}, LightGBM has {want}");
 }
 
-/// Mean of −ln of the probability of the row's own class, and the share of rows whose own class has the largest one.
+/// Returns the multiclass log loss and accuracy.
 fn of_classes((target, found): (Vec<f64>, Vec<f64>)) -> (f64, f64) {
     let (mut loss, mut hits) = (0.0, 0.0);
     for (y, p) in target.iter().zip(found.chunks(found.len() / target.len())) {
@@ -168,7 +171,7 @@ fn many_classes_are_told_apart_as_well() {
     for (name, params) in [("multiclass", leaf_wise("multiclass")), ("multiclass_depth_wise", depth_wise)] {
         let (loss, accuracy) = of_classes(fit(&data, &target, false, params));
         at_most(&format!("{name}_log_loss"), loss);
-        // A row is 0.00025 of the rows that were kept back: these are sixteen of them.
+        // The tolerance corresponds to 16 of the 4,000 held-out rows.
         assert!(accuracy > reference()[format!("{name}_accuracy")].as_f64().unwrap() - 0.004, "{name}: {accuracy}");
     }
 }
@@ -182,12 +185,12 @@ fn numbers_are_predicted_as_well() {
     at_most("huber_rmse", rmse(fit(&data, &target, false, leaf_wise("huber"))));
 }
 
-/// What the quantile of a probability is measured by.
+/// Returns the pinball loss function for a quantile.
 fn pinball(probability: f64) -> impl Fn((Vec<f64>, Vec<f64>)) -> f64 {
     move |pairs| mean(&pairs, |y, p| if y > p { probability * (y - p) } else { (1.0 - probability) * (p - y) })
 }
 
-/// The mean over some numbers of bins: these metrics move by 0.3 % with the bins alone.
+/// Averages a metric over several values of `max_bins`, because binning alone changes these metrics by 0.3%.
 fn over_bins(params: &Value, of: impl Fn(Value) -> f64) -> f64 {
     let with = |bins: u32| {
         let mut params = params.clone();
@@ -201,7 +204,7 @@ fn over_bins(params: &Value, of: impl Fn(Value) -> f64) -> f64 {
 fn medians_and_quantiles_are_predicted_as_well() {
     let data = Data::new();
     let target: Vec<f64> = data.score.iter().zip(&data.noise).map(|(s, n)| s + n).collect();
-    // Few far targets, which a median does not see.
+    // A few extreme outliers, to which a median is robust.
     let wild: Vec<f64> = target.iter().enumerate().map(|(i, y)| if i % 37 == 0 { 1000.0 * y } else { *y }).collect();
     let absolute = leaf_wise("absolute");
     for (name, target, categories) in
@@ -226,7 +229,7 @@ fn trees_that_are_dropped_for_a_while_predict_as_well() {
         (params["boosting"], params["seed"]) = (json!("dart"), json!(seed));
         rmse(fit(&data, &target, false, params))
     };
-    // Which trees are dropped is drawn: means of ten seeds, each with a standard error of 0.25 %.
+    // Dropout is random, so compare means over ten seeds. Each has a standard error of 0.25%.
     let found = (0..10).map(dart).sum::<f64>() / 10.0;
     let want = reference()["dart_rmse"].as_f64().unwrap();
     println!("dart_rmse: {found} where LightGBM has {want}");

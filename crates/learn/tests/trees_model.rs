@@ -1,5 +1,5 @@
-//! What models of trees promise: contributions that add up and are those of the definition, stages, leaves, constraints
-//! that hold, early stopping that keeps the best, categories and missing values that go where they were seen to go.
+//! Tests of tree models: SHAP contributions, staged predictions, leaf indices, monotone and interaction constraints,
+//! early stopping, warm starts, DART, and the handling of categories and missing values.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -24,7 +24,8 @@ fn schema() -> Schema {
     Schema { features: vec![numeric("a"), numeric("b"), numeric("d"), category], classes: Vec::new() }
 }
 
-/// The target rises with `a` (with noise), is a wave in `b`, knows nothing of `d`, and depends on the category.
+/// Generates shards whose target increases with `a` (plus noise), oscillates with `b`, depends on the category and is
+/// independent of `d`.
 fn shards(validation: bool) -> Vec<EncodedShard> {
     let mut random = Lcg(5);
     let mut draw = || f64::from(random.next()) / 4_294_967_296.0;
@@ -64,7 +65,7 @@ fn fit_as(name: &str, params: Value, shards: &[EncodedShard]) -> (TreeModel, Val
     common::fit_trees(name, params, &schema(), shards)
 }
 
-/// Rows with each value of a grid in column `at` of the first rows of a shard.
+/// Returns a copy of a shard in which column `at` is set to `value` in every row.
 fn with_column(shard: &EncodedShard, at: usize, value: f64) -> EncodedShard {
     let mut out = shard.clone();
     out.columns[at] = Column::F64(vec![value; shard.rows].into());
@@ -99,7 +100,7 @@ fn contributions_depend_on_their_row_alone() {
     for shard in &mut shards {
         shard.offset = Some((0..shard.rows).map(|row| row as f64 * 1e-3).collect());
     }
-    // Deep, so that features stand on a path several times.
+    // Use deep trees, so that a feature occurs several times on a path.
     let (model, _) = fit(json!({"objective": "squared_error", "trees": 8, "max_leaves": 200, "min_samples_leaf": 3}), &shards);
     let (schema, shard) = (schema(), &shards[2]);
     let width = schema.features.len() + 1;
@@ -144,7 +145,7 @@ fn contributions_of_many_classes_add_up_for_each() {
     }
 }
 
-/// Shapley's value by its definition: over all subsets of the other features.
+/// Computes a Shapley value by brute force over all subsets of the other features.
 fn shapley(tree: &Tree, shard: &EncodedShard, row: usize, feature: usize, features: usize) -> f64 {
     let factorial = |n: usize| (1..=n).map(|x| x as f64).product::<f64>();
     let mut out = 0.0;
@@ -159,7 +160,8 @@ fn shapley(tree: &Tree, shard: &EncodedShard, row: usize, feature: usize, featur
     out
 }
 
-/// A tree's value where only some features are known; the others go both ways, by cover.
+/// Returns a tree's expected value when only the features in the bit set `known` are given. Splits on other features
+/// average both children, weighted by cover.
 fn expected(tree: &Tree, child: i32, shard: &EncodedShard, row: usize, known: u32) -> f64 {
     let Ok(split) = usize::try_from(child) else { return tree.value[!child as usize] };
     let cover = |c: i32| usize::try_from(c).map_or_else(|_| tree.leaf_cover[!c as usize], |s| tree.cover[s]);
@@ -334,7 +336,8 @@ fn rare_categories_share_a_bin_and_unknown_ones_go_with_missing() {
     assert_eq!(score(400).to_bits(), score(u32::MAX).to_bits());
 }
 
-/// More categories than a column has bins: further columns tell them apart, and everything speaks of the feature.
+/// With more categories than bins, additional binned columns distinguish them, but the model still refers to the
+/// original feature.
 #[test]
 fn many_categories_are_told_apart() {
     const COUNT: u32 = 250;
@@ -363,7 +366,7 @@ fn many_categories_are_told_apart() {
                 rows += 1.0;
             }
         }
-        assert!((sum / rows - loss).abs() < 1e-9, "{more}: {loss}, by the model {}", sum / rows);
+        assert!((sum / rows - loss).abs() < 1e-9, "{more}: reported {loss}, recomputed from the model {}", sum / rows);
         assert!(loss < 0.05, "{more}: {loss}");
         let Model::Trees(trees) = &model else { panic!("{model:?}") };
         assert!(trees.trees.iter().flat_map(|tree| &tree.feature).all(|feature| *feature < 4), "{more}");
@@ -424,10 +427,10 @@ fn boosting_goes_on_from_a_model() {
         assert_eq!((both.base.clone(), &both.trees[..12]), (first.base.clone(), &first.trees[..]));
         for name in ["train_loss", "validation_loss"] {
             let (want, before, found) = (losses(&at_once, name), losses(&half, name), losses(&later, name));
-            assert_eq!((&found[..], found[0]), (&want[12..], before[12]), "it begins where the model stood");
+            assert_eq!((&found[..], found[0]), (&want[12..], before[12]), "the losses continue from those of the initial model");
         }
-        assert_eq!(both, whole, "the same as if it had never stopped");
-        // What the job says of its losses is what the model does.
+        assert_eq!(both, whole, "the model equals that of an uninterrupted run");
+        // The reported losses must match the model's predictions.
         let row = |shard: &EncodedShard, row: usize| {
             (both.scores(&schema(), shard, row..row + 1, 30)[0], shard.target.as_ref().unwrap()[row])
         };
@@ -463,9 +466,9 @@ fn dropped_trees_come_back_with_less_weight() {
         ["boosting", "drop_rate", "skip_drop"].iter().for_each(|name| drop(plain.remove(*name)));
         let (undropped, _) = fit(Value::Object(plain), &shards);
         let largest = |t: &Tree| t.value.iter().fold(0.0, |a: f64, b| a.max(b.abs()));
-        assert!(largest(&model.trees[0]) < largest(&undropped.trees[0]), "the first tree was dropped now and then");
+        assert!(largest(&model.trees[0]) < largest(&undropped.trees[0]), "the first tree should have been dropped in some rounds");
         assert_eq!(model.trees[0].feature, undropped.trees[0].feature);
-        // The losses are those of the model as it is, though gradients were of a part of it.
+        // The losses refer to the full model, although the gradients came from a subset of its trees.
         let row = |shard: &EncodedShard, row: usize| {
             (model.scores(&schema(), shard, row..row + 1, 25)[0], shard.target.as_ref().unwrap()[row])
         };
@@ -513,11 +516,11 @@ fn forests_take_the_mean_of_their_trees() {
 fn a_tree_does_not_split_what_is_pure() {
     let mut shards = shards(false);
     for shard in &mut shards {
-        let Column::F64(x) = &shard.columns[0] else { panic!("a column of numbers") };
+        let Column::F64(x) = &shard.columns[0] else { panic!("expected a numeric column") };
         shard.target = Some(x.iter().map(|&x| f64::from(x > 0.5)).collect());
     }
     let (model, _) = fit_as("decision_tree", json!({"task": "binary", "max_bins": 200}), &shards);
-    // The bin with the threshold holds both classes; what is beside it is pure.
+    // Only the bin that contains the threshold has both classes. The rows on either side of it are pure.
     let tree = &model.trees[0];
     assert_eq!((tree.feature[0], tree.splits() < 40), (0, true), "{tree:?}");
     assert!(
@@ -527,7 +530,7 @@ fn a_tree_does_not_split_what_is_pure() {
     assert!(odd.count() == 2, "{tree:?}");
 }
 
-/// Many rows go through sieves, single ones down the trees.
+/// Large batches use the SIMD traversal, and must match the row-by-row traversal.
 #[test]
 fn many_rows_at_once_have_the_scores_of_each_alone() {
     let (mut schema, mut shards) = (schema(), shards(false));

@@ -1,5 +1,7 @@
-//! Models with a score for each class: probabilities, stages, leaves, contributions and losses belong together; weights
-//! of classes are weights of rows; a class that training has not met gets nothing.
+//! Tests of multiclass tree models.
+//!
+//! Probabilities, staged predictions, leaves, contributions and losses must be consistent. Class weights must act like
+//! row weights, and a class without training rows must get a probability of zero.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -28,7 +30,8 @@ fn schema() -> Schema {
     Schema { features: vec![numeric("a"), numeric("b"), kind, numeric("noise")], classes }
 }
 
-/// `class(a, b, kind, draw)` with three kinds and numbers between 0 and 1; now and then `a` is missing.
+/// Generates shards labeled by `class(a, b, kind, noise)`, where `kind` has three values and the others are in [0, 1).
+/// `a` is occasionally missing.
 fn shards(validation: bool, class: impl Fn(f64, f64, u32, f64) -> usize) -> Vec<EncodedShard> {
     let mut random = Lcg(12);
     let mut draw = || f64::from(random.next()) / 4_294_967_296.0;
@@ -55,7 +58,7 @@ fn shards(validation: bool, class: impl Fn(f64, f64, u32, f64) -> usize) -> Vec<
     (0..SHARDS).map(shard).collect()
 }
 
-/// Four classes in bands of `a` and `b`, by kind; some rows are of any class.
+/// Assigns four classes in bands of `a`, `b` and `kind`, with 15% random labels.
 fn bands(a: f64, b: f64, kind: u32, draw: f64) -> usize {
     if draw < 0.15 { (draw / 0.15 * 4.0) as usize } else { (a * 2.0 + b * 2.0 + f64::from(kind) * 0.4) as usize % CLASSES }
 }
@@ -69,7 +72,7 @@ fn boost(mut params: Value, shards: &[EncodedShard]) -> (TreeModel, Value) {
     fit("gradient_boosting", params, shards)
 }
 
-/// Probabilities of all rows of a shard, row after row.
+/// Returns the probabilities of all rows of a shard in row-major order, and asserts that each row's sum to 1.
 fn probabilities(model: &TreeModel, shard: &EncodedShard) -> Vec<f64> {
     let model = Model::Trees(model.clone());
     assert_eq!(model.outputs(&schema()), CLASSES);
@@ -81,7 +84,7 @@ fn probabilities(model: &TreeModel, shard: &EncodedShard) -> Vec<f64> {
     out
 }
 
-/// Share of the rows from `first` on whose own class is the most probable.
+/// Returns the accuracy over the rows of each shard from index `first` on.
 fn accuracy(model: &TreeModel, shards: &[EncodedShard], first: usize) -> f64 {
     let (mut hits, mut rows) = (0, 0);
     for shard in shards {
@@ -208,7 +211,7 @@ fn forests_say_shares_of_classes() {
     let params = json!({"task": "multiclass", "max_depth": 3});
     let (tree, result) = fit("decision_tree", params, &shards);
     assert_eq!((tree.trees.len(), &result["iterations"]), (CLASSES, &json!(1)));
-    // The score of a class is its share among the training rows of the leaf.
+    // The score of a class is its proportion of the training rows in the leaf.
     let mut seen = vec![(0.0, 0.0); tree.trees[1].leaves()];
     for shard in &shards {
         let leaves = tree.leaves(&schema(), shard, 0..TRAIN);

@@ -1,6 +1,8 @@
-//! Boosted trees against a plain reading of the definition: every threshold of every feature is tried over all rows,
-//! in f64, without bins, histograms or rounding. Structure and predictions must be the same. Of thresholds that part a node's
-//! rows alike the one next to the middle of the gap counts.
+//! Tests gradient boosting against a naive reference implementation.
+//!
+//! The reference tries every threshold of every feature over all rows in `f64`, without bins, histograms or rounding.
+//! The tree structure and the predictions must match. If several thresholds split a node's rows identically, the one
+//! closest to the middle of the gap is chosen.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -22,7 +24,8 @@ struct Rows {
     y: Vec<f64>,
 }
 
-/// Few distinct values, so that sums differ clearly; some are missing.
+/// Generates rows with few distinct values, so that the gains of different splits differ clearly. Some values are
+/// missing.
 fn rows() -> Rows {
     let mut random = Lcg(77);
     let (mut x, mut y) = (Vec::new(), Vec::new());
@@ -39,7 +42,7 @@ fn rows() -> Rows {
     Rows { x, y }
 }
 
-/// What decides at a node, or the leaf's value.
+/// A node of the reference tree: a split or a leaf value.
 enum Node {
     Split { feature: usize, threshold: f64, missing_left: bool, left: Box<Node>, right: Box<Node> },
     Leaf(f64),
@@ -87,7 +90,7 @@ fn grow(data: &Rows, gradients: &[f64], rows: &[usize], depth: usize) -> Node {
                     continue;
                 }
                 let gain = worth(&left, gradients) + worth(&right, gradients) - worth(rows, gradients);
-                // Sums of rounded gradients tell no smaller difference.
+                // The implementation rounds gradients, so it cannot resolve smaller differences in gain.
                 if gain > best.0 * (1.0 + 1e-6) {
                     let missing_left = if has_missing { missing_left } else { left.len() >= right.len() };
                     best = (gain, Some((feature, threshold, missing_left, left, right)));
@@ -118,7 +121,7 @@ impl Node {
         }
     }
 
-    /// The same splits and values as a tree of a model.
+    /// Asserts that a model's tree has the same splits and leaf values as this one.
     fn check(&self, tree: &Tree, child: i32, place: &str) {
         match (self, usize::try_from(child)) {
             (Node::Leaf(value), Err(_)) => {
@@ -131,7 +134,7 @@ impl Node {
                 left.check(tree, tree.left[i], &format!("{place}l"));
                 right.check(tree, tree.right[i], &format!("{place}r"));
             }
-            _ => panic!("{place}: a leaf here is a split there"),
+            _ => panic!("{place}: one tree has a leaf where the other has a split"),
         }
     }
 }
@@ -163,7 +166,7 @@ fn trees_are_those_of_the_definition() {
     let spec = ProgramSpec { name: "gradient_boosting".into(), params, schema: schema.clone() };
     let result = run(spec.build().unwrap().as_ref(), &shards).unwrap();
     let model: Model = serde_json::from_value(result["model"].clone()).unwrap();
-    let Model::Trees(trees) = &model else { panic!("a model of trees") };
+    let Model::Trees(trees) = &model else { panic!("expected a tree model") };
 
     let base = data.y.iter().sum::<f64>() / ROWS as f64;
     assert!((trees.base[0] - base).abs() < 1e-12);

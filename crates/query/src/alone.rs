@@ -1,4 +1,6 @@
-//! A small query of a job in one task, which writes all rows as one file: nothing is exchanged, and nothing is copied.
+//! Single-task execution of a job's small query.
+//!
+//! One task computes all rows and writes them as a single bucket, so there is no shuffle and nothing to replicate.
 
 use std::sync::Arc;
 
@@ -17,12 +19,14 @@ use super::shards::{ShardsExec, Writing};
 use super::task_memory::{MemoryMode, task_bytes};
 use crate::tuning::Tuning;
 
-/// The task has at least so many times the memory that the query reads.
+/// Minimum ratio of the task's memory to the number of bytes that the query reads.
 const ROOM: usize = 8;
 
 impl Queries {
-    /// The rows written below `area`; nothing where tasks have too little memory. They get a folder of their own: another attempt, on other workers, may have
-    /// written some of several buckets.
+    /// Runs the query as a single task and returns the dataset written under `area`.
+    ///
+    /// Returns `None` if the task has too little memory; the caller then runs the distributed plan. Output goes to a
+    /// separate subdirectory because an earlier distributed attempt may have left buckets in `area`.
     pub(super) async fn alone(
         &self,
         (planned, lone): (&Planned, &Lone),
@@ -38,7 +42,7 @@ impl Queries {
         let writing = Writing { area: area.clone(), by, shard_rows: from.shard_rows, whole: Some(bits(from)) };
         let plan = SubmitPlan::Physical(Arc::new(ShardsExec::new(Arc::new(rows.map_err(|e| failure(&e))?), writing)));
         let session = self.session(planned, &Tuning { partitions: 1, task_bytes, mode: MemoryMode::HashJoins, copies: None });
-        // Its end is told with its rows, which only the note knows.
+        // Hold back the final progress report until the row count has been read from the commit marker.
         let begun = |progress: QueryProgress| {
             if progress.stages_done == 0 {
                 report(progress);
@@ -46,7 +50,7 @@ impl Queries {
         };
         match self.scheduler.submit("prepare", session, &plan, &self.sight).await?.wait(begun).await {
             Err(DataError::Memory { message, .. }) => {
-                tracing::info!(why = message, "a query is too large for one task after all");
+                tracing::info!(why = message, "the query needs more memory than one task has; running the distributed plan instead");
                 return Ok(None);
             }
             ended => ended?,

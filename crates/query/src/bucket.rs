@@ -1,6 +1,8 @@
-//! Tells rows apart by bucket: the top bits of the canonical hash that orders materialised rows. What the engine
-//! exchanges on is this number alone, so neither its own hash nor its partitioning shapes the data. Rows of buckets
-//! that an earlier attempt committed are left out.
+//! Hash bucketing for the shard writer.
+//!
+//! A row's bucket is the top bits of the canonical hash that orders materialized rows. Ballista shuffles on the bucket
+//! number alone, so the written data depends on neither its hash function nor its number of partitions. Rows of buckets
+//! that an earlier attempt has committed are filtered out.
 
 use std::fmt;
 use std::pin::Pin;
@@ -25,20 +27,20 @@ use sheaf_dataflow::unary;
 /// Name of the column that holds the bucket.
 pub(super) const BUCKET: &str = "__bucket";
 
-/// How rows fall into buckets.
+/// Specifies how rows are assigned to buckets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Buckets {
-    /// What says where rows stand.
+    /// The columns that determine the canonical order of rows.
     pub(super) by: Placing,
-    /// Bits of the hash that say the bucket, 0 to 16.
+    /// Number of hash bits that form the bucket number, from 0 to 16.
     pub(super) bits: u32,
-    /// Buckets that are not wanted, ascending.
+    /// The buckets that are already committed and must be skipped, in ascending order.
     pub(super) done: Vec<u32>,
 }
 
 impl Buckets {
-    /// Canonical rows of a batch that are wanted, and the bucket of each.
+    /// Converts a batch to canonical form, appends the bucket column, and drops the rows of committed buckets.
     fn assign(&self, batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
         let rows = sink::canonical(batch, &Arc::new(schema.project(&(0..batch.num_columns()).collect::<Vec<_>>())?));
         let rows = rows.map_err(external)?;
@@ -57,11 +59,12 @@ impl Buckets {
     }
 }
 
+/// Wraps an error as a [`DataFusionError`].
 pub(super) fn external(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
-/// Adds the bucket of each row as a last column.
+/// An operator that appends each row's bucket number as the last column.
 #[derive(Debug)]
 pub(super) struct BucketExec {
     input: Arc<dyn ExecutionPlan>,
@@ -74,7 +77,7 @@ impl BucketExec {
     pub(super) fn try_new(input: Arc<dyn ExecutionPlan>, buckets: Buckets) -> Result<Self> {
         let mut fields: Vec<Field> = input.schema().fields().iter().map(|f| f.as_ref().clone()).collect();
         if fields.is_empty() {
-            return Err(DataFusionError::Plan("the query gives no columns".to_owned()));
+            return Err(DataFusionError::Plan("the query returns no columns".to_owned()));
         }
         fields.push(Field::new(BUCKET, DataType::UInt32, false));
         let schema = Arc::new(Schema::new(fields));

@@ -1,4 +1,7 @@
-//! How our nodes travel in plans: a line of JSON behind a mark of ours; everything else is the engine's own.
+//! Plan serialization for Sheaf's custom physical operators.
+//!
+//! A custom operator is encoded as a magic prefix followed by one line of JSON. All other operators are delegated to
+//! Ballista's codec.
 
 use std::sync::Arc;
 
@@ -26,40 +29,42 @@ use super::deep_plans::PieceConverter;
 use super::shards::{ShardsExec, Writing};
 use super::travel;
 
-/// What an encoded node of ours begins with; no protobuf message begins so.
+/// The magic prefix of Sheaf's payloads. No protobuf message starts with these bytes.
 const MARK: &[u8] = b"\xff\xffsheaf:";
 
-/// A node of ours, without its input.
+/// The serialized form of a custom operator, without its inputs.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Node {
     Bucket(Buckets),
     Shards(Writing),
-    /// Means something to planners only: its input arrives in its place.
+    /// A single-partition requirement that matters only for planning. It is decoded as just its input.
     Whole,
-    /// Stands above an outer join, of whose rows nothing is the same everywhere.
+    /// A wrapper that hides the incorrect ordering or constant-column properties that its input reports.
     Beyond,
-    /// A union in one partition.
+    /// A union that reads its inputs sequentially into one partition.
     InTurn,
-    /// A scan of files that are read row by row. Behind its line stands a scan of Arrow files, which the engine's plans know.
+    /// A scan of a row-oriented file format. The JSON is followed by an equivalent Arrow file scan, which DataFusion
+    /// can serialize.
     Rows(Format),
     /// Bundles the columns of a wide table, or expands them.
     Bundle(BatchLayout),
 }
 
-/// Between a line and what stands behind it.
+/// Separates the JSON line from the payload that follows it.
 const BEHIND: u8 = b'\n';
 
-/// Wraps the engine's codec.
+/// Extends Ballista's physical plan codec with Sheaf's operators and window functions.
 #[derive(Debug, Default)]
 pub(super) struct Codec {
     inner: BallistaPhysicalExtensionCodec,
-    /// Functions of the session with which stages are read back before they are sent; absent: they are not.
+    /// The context in which stages are decoded for the round-trip check before they are sent. `None` disables the
+    /// check.
     reading: Option<Arc<TaskContext>>,
 }
 
 impl Codec {
-    /// One that sends no stage that would arrive as another.
+    /// Creates a codec that fails to encode a stage if decoding it would produce a different plan.
     pub(super) fn checking(session: &SessionContext) -> Self {
         Self { reading: Some(session.task_ctx()), ..Self::default() }
     }
@@ -106,7 +111,7 @@ impl PhysicalExtensionCodec for Codec {
             return Ok(Arc::new(UnionInTurnExec::try_new(inputs.to_vec())?));
         }
         let [input] = inputs else {
-            return Err(DataFusionError::Internal(format!("a node of ours came with {} inputs", inputs.len())));
+            return Err(DataFusionError::Internal(format!("a Sheaf operator was decoded with {} inputs instead of one", inputs.len())));
         };
         let input = Arc::clone(input);
         Ok(match node {
@@ -115,7 +120,7 @@ impl PhysicalExtensionCodec for Codec {
             Node::Bundle(layout) => Arc::new(BundleExec::try_new(input, layout)?),
             Node::Whole => input,
             Node::Beyond => Arc::new(BeyondExec::new(input)?),
-            Node::Rows(_) | Node::InTurn => return Err(DataFusionError::Internal("no scan or union has one input".to_owned())),
+            Node::Rows(_) | Node::InTurn => return Err(DataFusionError::Internal("a scan or union was decoded as a unary operator".to_owned())),
         })
     }
 
@@ -172,7 +177,7 @@ impl PhysicalExtensionCodec for Codec {
     fn try_decode_udwf(&self, name: &str, buf: &[u8]) -> Result<Arc<WindowUDF>> {
         let Some(ways) = buf.strip_prefix(MARK) else { return self.inner.try_decode_udwf(name, buf) };
         let ways = serde_json::from_slice(ways).map_err(|e| DataFusionError::External(Box::new(e)))?;
-        kept::named(name, ways).ok_or_else(|| DataFusionError::Internal(format!("there is no window function `{name}`")))
+        kept::named(name, ways).ok_or_else(|| DataFusionError::Internal(format!("unknown window function `{name}`")))
     }
 
     fn try_encode_udwf(&self, node: &WindowUDF, buf: &mut Vec<u8>) -> Result<()> {

@@ -1,5 +1,7 @@
-//! Sessions of the query engine: one builder for the scheduler, the executors and whoever plans, so that all three
-//! know the same functions, stores and settings.
+//! DataFusion and Ballista session configuration.
+//!
+//! Planners, the scheduler and executors all build their sessions here, so they agree on functions, stores and
+//! settings.
 
 use std::sync::Arc;
 
@@ -17,20 +19,21 @@ use super::task_memory::{MemoryMode, task_bytes};
 use super::{Member, blocks, joins};
 use crate::tuning::Tuning;
 
-/// Largest message between scheduler, executors and whoever reads results, bytes.
+/// Maximum size in bytes of a gRPC message between the scheduler, executors and result readers.
 pub(super) const MAX_MESSAGE_BYTES: usize = 128 << 20;
-/// Largest side of a join that every task gets whole, bytes.
+/// Maximum size in bytes of the build side of a broadcast join.
 const BROADCAST_BYTES: usize = 10 << 20;
 
-/// Rows to be exchanged that a task holds before it writes them, bytes: at most, and 2 MiB for each partition.
+/// Maximum number of bytes of shuffle output that a task buffers before writing. Below this, it buffers 2 MiB per
+/// partition.
 const EXCHANGE_BYTES: usize = 32 << 20;
-/// Memory of a task from which it may build hash tables and exchange large batches, bytes: below it every row that is held
-/// beside what is counted matters.
+/// Minimum task memory in bytes for hash joins and large shuffle batches. Below it, rows that the memory pool does not
+/// track are significant.
 const AMPLE_BYTES: usize = 256 << 20;
 
-/// How exchanged rows are packed.
+/// The Ballista setting that selects the compression codec of shuffle data.
 const CODEC: &str = "ballista.shuffle.compression.codec";
-/// Size of a query's files from which on its copies are packed, bytes.
+/// Minimum size in bytes of a query's input files for its replicated shuffle data to be compressed.
 const PACKED_BYTES: u64 = 16 << 20;
 
 impl Tuning {
@@ -41,51 +44,51 @@ impl Tuning {
     }
 }
 
-/// Settings as every part of the engine has them before those of a query.
+/// Returns the base configuration that planners, the scheduler and executors share, without per-query settings.
 pub(super) fn base() -> SessionConfig {
     let mut config = SessionConfig::new_with_ballista()
         .with_information_schema(false)
         .with_option_extension(QuerySettings::default())
         .with_ballista_physical_extension_codec(Arc::new(Codec::default()))
-        // Off: in 55.0.0 it gives rows of a UNION ALL twice, and its rule that merges small partitions panics on some plans,
-        // and the scheduler with it.
+        // Disabled: in Ballista 55.0.0 adaptive planning duplicates the rows of a UNION ALL, and its rule for
+        // coalescing small partitions panics on some plans, which takes down the scheduler.
         .with_ballista_adaptive_query_planner(false)
         .with_ballista_coalesce_enabled(false)
         .with_ballista_grpc_client_max_message_size(MAX_MESSAGE_BYTES);
     let options = config.options_mut();
     options.execution.time_zone = Some(types::UTC.to_owned());
-    // On by default, and wrong here: a task would take files of its siblings.
+    // Work stealing is on by default, but here it would make a task read files that belong to other tasks.
     options.execution.enable_file_stream_work_stealing = false;
     options.sql_parser.enable_ident_normalization = false;
     options.execution.skip_physical_aggregate_schema_check = UNCHECKED_NULLS;
     config
         .set_usize("ballista.client.io_retries_times", 2)
         .set_usize("ballista.client.io_retry_wait_time_ms", 200)
-        // One task for one partition: placement was uneven otherwise.
+        // Use one task per partition, because larger tasks were placed unevenly.
         .set_usize("ballista.scheduler.max_partitions_per_task", 1)
 }
 
-/// Settings of one query.
+/// Returns the session configuration for one query.
 pub(super) fn of(tuning: &Tuning) -> SessionConfig {
     let hash_joins = tuning.mode == MemoryMode::HashJoins && tuning.task_bytes >= AMPLE_BYTES;
     let broadcast = BROADCAST_BYTES.min(tuning.task_bytes / 16);
     let run_bytes = EXCHANGE_BYTES.min(tuning.partitions.saturating_mul(2 << 20));
     let mut config = base()
         .with_target_partitions(tuning.partitions)
-        // What is exchanged is counted beside the memory of the task. Runs of this size are put in order in the caches of a
-        // core, and copied behind each other by the system.
+        // The shuffle buffer is not counted in the task's memory pool. Runs of this size can be sorted within a core's
+        // cache, and the operating system concatenates them.
         .set_usize("ballista.shuffle.sort_based.memory_limit_per_task_bytes", run_bytes.min(tuning.task_bytes / 4))
         .set_usize("ballista.shuffle.sort_based.batch_size", exchange_rows(tuning.task_bytes))
         .ballista_restricted_configuration()
         .with_batch_size(batch_rows(tuning.task_bytes))
         .set_bool("datafusion.optimizer.prefer_hash_join", hash_joins)
-        // Packing costs more than a machine's own disk and a fast network do.
+        // Compression costs more than it saves on a local disk and a fast network.
         .set_str(CODEC, "none")
         .with_ballista_broadcast_join_threshold_bytes(broadcast)
         .set_usize("datafusion.optimizer.hash_join_single_partition_threshold", broadcast);
     config.options_mut().execution.sort_spill_reservation_bytes = (tuning.task_bytes / 32).clamp(256 << 10, 10 << 20);
-    // Whole numbers are looked up by their place rather than their hash, at 4 bytes a place: keys that were dense in their table are less
-    // so once they are filtered and exchanged.
+    // A perfect hash join indexes integer keys directly, at 4 bytes per slot. Allow a low density, because keys that
+    // were dense in their table become sparser after filtering and shuffling.
     config.options_mut().execution.perfect_hash_join_min_key_density = 0.04;
     config.options_mut().execution.perfect_hash_join_small_build_threshold = (tuning.task_bytes / 1024).min(1 << 20);
     if let Some(settings) = config.options_mut().extensions.get_mut::<QuerySettings>() {
@@ -98,18 +101,20 @@ pub(super) fn of(tuning: &Tuning) -> SessionConfig {
     config
 }
 
-/// The same where exchanged rows are copied to a store: they are packed unless the query reads few `bytes`.
+/// Like [`query_config`], for a query whose shuffle data is replicated: enables LZ4 compression unless the input of
+/// `bytes` bytes is small.
 pub(super) fn packed(tuning: &Tuning, bytes: u64) -> SessionConfig {
     of(tuning).set_str(CODEC, if bytes >= PACKED_BYTES { "lz4" } else { "none" })
 }
 
-/// Rows of a batch that is exchanged: fewer batches cost less.
+/// Returns the number of rows per shuffle batch. Larger batches have less overhead.
 fn exchange_rows(task_bytes: usize) -> usize {
     let batches = if task_bytes >= AMPLE_BYTES { 4 } else { 1 };
     batches * batch_rows(task_bytes)
 }
 
-/// Rows of a batch: several are held at a time, by each of several nodes, and rows may be wide.
+/// Returns the batch size in rows. It shrinks with the task's memory, because each operator may hold several batches of
+/// wide rows.
 fn batch_rows(task_bytes: usize) -> usize {
     match task_bytes >> 20 {
         0..64 => 1024,
@@ -118,7 +123,8 @@ fn batch_rows(task_bytes: usize) -> usize {
     }
 }
 
-/// A session over `stores` whose clock stands at `now_ns`: the one that all SQL is planned with, made distributable.
+/// Returns Sheaf's standard SQL session over `stores`, with the optimizer rules for distributed execution and the
+/// current time fixed at `now_ns`.
 pub(super) fn state(stores: &Stores, config: SessionConfig, now_ns: i64) -> SessionState {
     SessionStateBuilder::new_from_existing(create_session(stores, now_ns).state())
         .with_config(config)
@@ -144,7 +150,7 @@ mod tests {
         assert!(!task.options().execution.enable_file_stream_work_stealing);
     }
 
-    /// Under another name in the scheduler's list the rule that splits sums would come back unseen.
+    /// If Ballista renamed the rule that splits sums, Sheaf would silently stop replacing it.
     #[test]
     fn sums_stay_exact_beside_distinct_ones() {
         let rules = optimizer::exact(ballista_core::optimizer::ballista_default_optimizer_rules());

@@ -31,7 +31,7 @@ use sheaf_dataflow::blocking::run_blocking;
 const PIECE: &[u8] = b"\xff\xffpiece:";
 /// Operators and expressions per piece. Each takes two or three of prost's levels, and nested types need the rest.
 const PIECE_DEPTH: usize = 12;
-/// Operators and expressions above each other in one stage.
+/// Maximum nesting depth of operators and expressions in one stage.
 const MAX_DEPTH: usize = 2_000;
 /// A conversion step continues on a new stack segment if less than this many bytes of stack are left.
 const STACK_RESERVE: usize = 512 << 10;

@@ -1,5 +1,7 @@
-//! Copies of exchanged rows in the object store. A task's output is copied before the task counts as done; when its
-//! worker is gone, readers get the copy. So a lost worker costs the tasks that it was running and nothing else.
+//! Shuffle data replication to the object store.
+//!
+//! A task's output is copied to the store before the task counts as done. If its worker is lost, readers fetch the
+//! replica instead, so only the tasks that were running on that worker are repeated.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -14,57 +16,57 @@ use sheaf_dataflow::stores::Stores;
 /// The largest file, in bytes, that is uploaded in one request. A multipart upload takes at least three.
 const SINGLE_PUT_BYTES: u64 = 8 << 20;
 
-/// The copies that this process makes and reads.
+/// Uploads and downloads replicas of shuffle files for this process.
 #[derive(Debug, Clone)]
 pub(super) struct Depot {
     stores: Stores,
-    /// Where copies that are read lie on this machine, as the engine lays out a work folder.
+    /// The local directory for downloaded replicas, laid out like a Ballista work directory.
     local: PathBuf,
     inner: Arc<Mutex<Inner>>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Folder of the copies, by query.
+    /// The store directory of each query's replicas, by query ID.
     folders: HashMap<String, String>,
-    /// Files that are here or on their way.
+    /// The files that have been downloaded or are being downloaded.
     files: HashMap<PathBuf, Arc<OnceCell<()>>>,
 }
 
 impl Depot {
-    /// With a folder of its own on this machine.
+    /// Creates an instance that downloads replicas into the directory `local`.
     pub(super) fn new(stores: Stores, local: PathBuf) -> Self {
         Self { stores, local, inner: Arc::default() }
     }
 
-    /// Where copies that are read lie on this machine.
+    /// Returns the local directory for downloaded replicas.
     pub(super) fn local(&self) -> &Path {
         &self.local
     }
 
-    /// Says where the copies of a query are.
+    /// Registers the store directory that holds a query's replicas.
     pub(super) fn keeps(&self, job: &str, folder: &str) {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.folders.entry(job.to_owned()).or_insert_with(|| folder.trim_end_matches('/').to_owned());
     }
 
-    /// Whether this process knows copies of a query.
+    /// Returns whether the query is registered as replicated.
     pub(super) fn has(&self, job: &str) -> bool {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner).folders.contains_key(job)
     }
 
-    /// Copies a file that a task of a stage wrote.
+    /// Uploads a shuffle file from under the stage's local `directory`. Does nothing if the query is not replicated.
     pub(super) async fn put(&self, job: &str, stage: usize, folder: &Path, file: &Path) -> Result<(), DataError> {
-        let below = file.strip_prefix(folder).map_err(|e| DataError::internal("copy exchanged rows", e))?;
+        let below = file.strip_prefix(folder).map_err(|e| DataError::internal("replicate shuffle data", e))?;
         let Some(location) = self.location(job, stage, below) else { return Ok(()) };
-        let unreadable = |source| DataError::Spill { action: "read rows", source };
+        let unreadable = |source| DataError::Spill { action: "read shuffle data", source };
         if tokio::fs::metadata(file).await.map_err(unreadable)?.len() > SINGLE_PUT_BYTES {
             return self.stores.put_file(&location, file).await;
         }
         self.stores.put_atomic(&location, tokio::fs::read(file).await.map_err(unreadable)?.into()).await
     }
 
-    /// Brings the copies of an output here; false where this query has none.
+    /// Downloads the replica of a shuffle file, at most once. Returns false if the query is not replicated.
     pub(super) async fn fetch(&self, job: &str, stage: usize, below: &Path) -> Result<bool, DataError> {
         let Some(location) = self.location(job, stage, below) else { return Ok(false) };
         let file = self.local.join(job).join(stage.to_string()).join(below);
@@ -76,7 +78,7 @@ impl Depot {
         Ok(true)
     }
 
-    /// Forgets a query and removes its files from this machine.
+    /// Unregisters a query and removes its downloaded files.
     pub(super) async fn forget(&self, job: &str) {
         let folder = self.local.join(job);
         {
@@ -85,7 +87,7 @@ impl Depot {
             inner.files.retain(|file, _| !file.starts_with(&folder));
         }
         if let Err(error) = leftovers::remove(&folder).await {
-            tracing::warn!(%error, folder = %folder.display(), "files of an ended query could not be removed");
+            tracing::warn!(%error, folder = %folder.display(), "failed to remove the downloaded shuffle data of a finished query");
         }
     }
 

@@ -15,10 +15,10 @@ use datafusion::physical_plan::unnest::UnnestExec;
 use datafusion::physical_plan::{ExecutionPlan, StatisticsArgs};
 use sheaf_dataflow::physical::{UnionInTurnExec, built_bytes, row_bytes};
 
-/// The assumed number of rows that `unnest` makes of one row.
+/// The assumed number of output rows per input row of `unnest`.
 const UNNEST_FACTOR: usize = 32;
 
-/// Returns the decoded size of all scans in bytes, as far as statistics tell.
+/// Returns the estimated decoded size of all scans in bytes, based on their statistics.
 pub(super) fn scanned_bytes(plan: &Arc<dyn ExecutionPlan>) -> Result<usize> {
     let mut bytes = 0usize;
     plan.apply(|node| {
@@ -64,7 +64,7 @@ fn guess_rows(node: &dyn ExecutionPlan, inputs: &[usize]) -> usize {
         _ if node.is::<UnionExec>() || node.is::<InterleaveExec>() || node.is::<UnionInTurnExec>() => {
             inputs.iter().copied().fold(0, usize::saturating_add)
         }
-        // A join gives at most every pair of rows.
+        // A join returns at most the cross product of its inputs.
         _ => inputs.iter().map(|rows| (*rows).max(1)).fold(1, usize::saturating_mul),
     }
 }

@@ -1,5 +1,8 @@
-//! What is known of rows does not survive an exchange: their order within a partition, and that a column is the same
-//! everywhere. Planners take both for given across one, and leave out the sort that a window or a join above it needs.
+//! Resets ordering and equivalence properties above shuffles, and inserts the sorts that are then missing.
+//!
+//! A Ballista shuffle preserves neither the order of rows within a partition nor the knowledge that a column is
+//! constant. DataFusion assumes that both survive a repartition, and can omit a sort that a window or join above it
+//! needs.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,7 +27,8 @@ use sheaf_dataflow::unary;
 
 type Rule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
-/// Plans exchanges and sorts, and adds the sorts that are needed where nothing is known above exchanges but what arrives.
+/// Wraps the DataFusion rule that plans repartitions and sorts, and adds the sorts that are needed once shuffles lose
+/// their properties.
 #[derive(Debug)]
 pub(super) struct AcrossExchanges(pub(super) Rule);
 
@@ -32,12 +36,15 @@ impl PhysicalOptimizerRule for AcrossExchanges {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let plan = plan.transform_up(|node| uncounted(node, config))?.data;
         let plan = self.0.optimize(plan, config)?;
+        // Wrap each shuffle so that the operators above it see no inherited properties, and add the missing sorts
+        // bottom-up.
         let sorted = plan.transform_up(|node| {
             let node = sorted(node)?;
             let exchanges =
                 node.is::<RepartitionExec>() || node.is::<CoalescePartitionsExec>() || node.is::<SortPreservingMergeExec>();
             Ok(Transformed::yes(if exchanges { Arc::new(ExchangedExec::new(node)) } else { node }))
         })?;
+        // Remove the temporary wrappers.
         let plain = sorted.data.transform_up(|node| match node.downcast_ref::<ExchangedExec>() {
             Some(exchanged) => Ok(Transformed::yes(Arc::clone(&exchanged.input))),
             None => Ok(Transformed::no(node)),
@@ -54,8 +61,10 @@ impl PhysicalOptimizerRule for AcrossExchanges {
     }
 }
 
-/// Hides from a node that needs equal keys together how few rows were gathered for it. It would get no exchange; the scheduler,
-/// which knows no such number, would add one within the stage, and each of its tasks would give all rows.
+/// Hides the row count of a small input, gathered into one partition, from an operator that requires hash partitioning.
+///
+/// DataFusion would skip the repartition for so few rows. Ballista's scheduler does not know the row count and would
+/// add a repartition inside the stage, so that each of the stage's tasks would return all rows.
 fn uncounted(node: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let needs = |node: &Arc<dyn ExecutionPlan>, is: fn(&Distribution) -> bool| {
         node.input_distribution_requirements().per_child_distributions().any(is)
@@ -72,7 +81,7 @@ fn uncounted(node: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Tra
     })
 }
 
-/// The node over inputs that have the order that it needs.
+/// Inserts a sort below `node` for each input that does not satisfy a hard ordering requirement.
 fn sorted(node: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let mut changed = false;
     let mut inputs = Vec::new();
@@ -98,7 +107,8 @@ fn sorted(node: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     node.replace_children(inputs, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
 }
 
-/// Stands above an exchange while sorts are planned.
+/// A temporary pass-through operator that hides its input's ordering, equivalence properties and statistics during
+/// planning.
 #[derive(Debug)]
 struct ExchangedExec {
     input: Arc<dyn ExecutionPlan>,
@@ -107,7 +117,7 @@ struct ExchangedExec {
 
 impl ExchangedExec {
     fn new(input: Arc<dyn ExecutionPlan>) -> Self {
-        // A merge keeps the order that it merges by, whatever becomes of the rest.
+        // A sort-preserving merge still guarantees its own sort order.
         let order = input.downcast_ref::<SortPreservingMergeExec>().map(|merge| merge.expr().clone());
         let known = EquivalenceProperties::new_with_orderings(input.schema(), order);
         let now = input.properties();
@@ -150,7 +160,7 @@ mod tests {
     use crate::config;
     use crate::tuning::Tuning;
 
-    /// As it is planned, and as the scheduler plans it once more.
+    /// Returns the plan as first optimized, and after the second optimization that Ballista's scheduler performs.
     async fn plans(sql: &str) -> [String; 2] {
         let stores = Stores::new(StoreOptions::default()).unwrap();
         let tuning =
@@ -164,7 +174,7 @@ mod tests {
         [first, text(&again.unwrap())]
     }
 
-    /// The lines behind each line that begins so.
+    /// Returns the line that follows each line starting with `start`.
     fn below<'t>(text: &'t str, start: &str) -> Vec<&'t str> {
         let lines = || text.lines().map(str::trim);
         lines().zip(lines().skip(1)).filter(|(line, _)| line.starts_with(start)).map(|(_, below)| below).collect()
@@ -174,7 +184,7 @@ mod tests {
 
     #[tokio::test]
     async fn windows_find_the_order_that_they_need_behind_an_exchange() {
-        // The second window finds its rows in order, but for the exchange between the two.
+        // The second window's input would be sorted if there were no shuffle between the two windows.
         let windows = "row_number() OVER (ORDER BY a) AS x, min(b) OVER (PARTITION BY a) AS y";
         for plan in plans(&format!("SELECT {windows} FROM {ROWS}")).await {
             let inputs = below(&plan, "BoundedWindowAggExec");

@@ -1,5 +1,7 @@
-//! A worker's part of the query engine: it polls the scheduler for tasks over the worker's own channel, runs them within
-//! the worker's memory, and serves what it wrote to other workers.
+//! The Ballista executor embedded in a worker.
+//!
+//! It polls the scheduler for tasks over the worker's own channel, runs them within the worker's memory budget, and
+//! serves their shuffle output to other workers.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,26 +42,26 @@ use super::task_memory::{QueryMemory, TaskMemory};
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::stores::Stores;
 
-/// Sessions whose footers and clients are kept between tasks.
+/// Number of sessions whose runtime (Parquet footers and store clients) is cached between tasks.
 const SESSIONS: usize = 16;
 
-/// How a worker takes part in queries.
+/// The configuration of a [`QueryExecutor`].
 pub struct ExecutorOptions {
-    /// Where other workers reach this one.
+    /// The host at which other workers reach this one.
     pub host: String,
-    /// The same.
+    /// The port at which other workers reach this one.
     pub port: u16,
-    /// The number of tasks that run at once; see [`crate::Member::task_slots`].
+    /// The number of tasks that run at once; see [`crate::QueryWorker::task_slots`].
     pub task_slots: usize,
-    /// Folder for exchanged rows and what tasks spill; it belongs to the executor.
+    /// The directory for shuffle data and spill files, which the executor owns.
     pub folder: PathBuf,
     /// Stores that queries read and write.
     pub stores: Stores,
-    /// Where connections live.
+    /// The Tokio runtime that drives connections to other workers.
     pub runtime: Handle,
 }
 
-/// A worker's part of the query engine; cheap to clone.
+/// Runs query tasks on a worker. Cheap to clone.
 #[derive(Clone)]
 pub struct QueryExecutor {
     inner: Arc<Inner>,
@@ -80,13 +82,13 @@ struct Inner {
 }
 
 impl QueryExecutor {
-    /// Makes the folders; nothing runs before [`QueryExecutor::stay`].
+    /// Creates the executor and its directories. No task runs until [`QueryExecutor::run_session`] is called.
     pub fn new(options: ExecutorOptions, peers: Arc<dyn Peers>, memory: Arc<dyn QueryMemory>) -> Result<Self, DataError> {
         let spill = |action| move |source| DataError::Spill { action, source };
         let (work, copies, spilled) =
             (options.folder.join("exchange"), options.folder.join("copies"), options.folder.join("spill"));
         for folder in [&work, &copies, &spilled] {
-            std::fs::create_dir_all(folder).map_err(spill("create a folder"))?;
+            std::fs::create_dir_all(folder).map_err(spill("create a directory"))?;
         }
         let session = create_session(&options.stores, 0).state();
         // DataFusion would stop spilling at 100 GB, however large the disk is.
@@ -97,10 +99,10 @@ impl QueryExecutor {
             .build_arc()
             .map_err(|e| DataError::internal("query engine", e))?;
         let depot = Depot::new(options.stores.clone(), copies);
-        let relays = Relays::new(peers, depot.clone(), options.runtime.clone()).map_err(spill("create a folder for sockets"))?;
+        let relays = Relays::new(peers, depot.clone(), options.runtime.clone()).map_err(spill("create a directory for sockets"))?;
         let memory = Arc::new(TaskMemory::new(memory, options.task_slots));
         let registry = Arc::new(BallistaFunctionRegistry::from(&session));
-        let work = work.canonicalize().map_err(spill("find a folder"))?;
+        let work = work.canonicalize().map_err(spill("resolve a directory"))?;
         let neighbours = Neighbours::new(&work, &std::env::temp_dir());
         let work = work.display().to_string();
         let (running, wake, readers) = (Running::default(), Arc::new(Notify::new()), Counter::default());
@@ -108,7 +110,7 @@ impl QueryExecutor {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// What the worker serves on its port.
+    /// Returns the Arrow Flight routes on which the worker serves shuffle data.
     pub fn routes(&self) -> Routes {
         let inner = &self.inner;
         let serving = Serving::new(inner.work.clone(), inner.depot.clone(), inner.readers.clone());
@@ -118,8 +120,10 @@ impl QueryExecutor {
         Routes::new(service)
     }
 
-    /// Takes tasks from the scheduler behind a channel until the future is dropped; resolves only with what broke.
-    /// `id` must be new for each stay.
+    /// Polls the scheduler over `channel` and runs tasks until the future is dropped. If polling fails, returns the
+    /// reason.
+    ///
+    /// `id` must be different for each session.
     pub async fn stay<C>(&self, id: &str, channel: C) -> String
     where
         C: tonic::client::GrpcService<Body> + Clone + Send + Sync + 'static,
@@ -128,7 +132,8 @@ impl QueryExecutor {
         <C::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
     {
         self.inner.readers.open();
-        // Tasks of an earlier stay are nobody's any more, nor are their rows: a coordinator that was killed has told nobody.
+        // Discard the tasks and shuffle data of earlier sessions, since a coordinator that was killed could not clean
+        // them up.
         self.inner.running.cancel_all();
         clear(Path::new(&self.inner.work)).await;
         let _notice = self.inner.neighbours.notice(id);
@@ -143,28 +148,29 @@ impl QueryExecutor {
         ended.err().map_or_else(|| "the poll loop ended".to_owned(), |error| error.to_string())
     }
 
-    /// Says that there may be tasks.
+    /// Wakes the poll loop because tasks may be available.
     pub fn wake(&self) {
         self.inner.wake.notify_one();
     }
 
-    /// Waits until nobody reads rows from here, once no task runs here any more. Who can is turned to the copies.
+    /// Redirects readers of replicated shuffle data to the object store, and waits until no reader is left. Call it
+    /// after the last task has finished.
     pub async fn settle(&self) {
         self.inner.readers.settle().await;
     }
 
-    /// Stops the tasks of a query.
+    /// Cancels the tasks of a query.
     pub fn cancel(&self, query: &str) {
         self.inner.running.cancel(query);
     }
 
-    /// Removes what is left here of a query that has ended.
+    /// Removes the local shuffle data and state of a finished query.
     pub async fn forget(&self, query: &str) {
         self.inner.running.cancel(query);
         self.inner.depot.forget(query).await;
         let folder = PathBuf::from(&self.inner.work).join(query);
         if let Err(error) = leftovers::remove(&folder).await {
-            tracing::warn!(%error, folder = %folder.display(), "rows of an ended query could not be removed");
+            tracing::warn!(%error, folder = %folder.display(), "failed to remove the shuffle data of a finished query");
         }
         self.inner.running.forget(query);
     }
@@ -175,7 +181,7 @@ impl QueryExecutor {
             id: id.to_owned(),
             host: Some(inner.options.host.clone()),
             port: u32::from(inner.options.port),
-            // Tasks are cancelled by signals of ours: nobody calls a worker by the engine's own service.
+            // Sheaf cancels tasks with its own signals, so Ballista's executor gRPC service is not used.
             grpc_port: 0,
             specification: Some(ExecutorSpecification::default().with_vcores(inner.options.task_slots as u32).into()),
             os_info: Some(ExecutorOperatingSystemSpecification::default().into()),
@@ -203,7 +209,7 @@ impl QueryExecutor {
     }
 }
 
-/// Removes what lies in a folder.
+/// Removes the contents of a directory, logging any failure.
 async fn clear(folder: &Path) {
     let removed = async {
         let mut entries = tokio::fs::read_dir(folder).await?;
@@ -216,6 +222,6 @@ async fn clear(folder: &Path) {
         Ok::<_, std::io::Error>(())
     };
     if let Err(error) = removed.await {
-        tracing::warn!(%error, folder = %folder.display(), "rows of earlier queries could not be removed");
+        tracing::warn!(%error, folder = %folder.display(), "failed to remove the shuffle data of earlier queries");
     }
 }

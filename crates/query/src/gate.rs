@@ -1,5 +1,7 @@
-//! The door to the scheduler: workers that are members may poll for tasks, and nothing of the engine's own protocol is
-//! open to anyone else.
+//! Access control for Ballista's scheduler gRPC service.
+//!
+//! Only current cluster members may poll for tasks, and all other methods of Ballista's protocol are disabled. Workers
+//! that are draining, or excluded after a worker-local failure, can report task results but get no new tasks.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -24,64 +26,66 @@ use tonic::{Request, Response};
 
 use super::{ELSEWHERE, failure};
 
-/// The engine's scheduler as we use it.
+/// Ballista's scheduler with the standard protobuf plan types.
 pub(crate) type Server = SchedulerServer<LogicalPlanNode, PhysicalPlanNode>;
 
-/// For how long a worker is set aside.
+/// Time for which a worker gets no tasks after a worker-local failure.
 const ASIDE: Duration = Duration::from_secs(60);
 
-/// A worker as queries see it.
+/// The resources of a worker, as used for planning queries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Member {
     /// The number of its threads.
     pub threads: u32,
-    /// Bytes of memory that it has in all.
+    /// The worker's total memory budget in bytes.
     pub memory: u64,
 }
 
 impl Member {
-    /// The name of one stay of a worker, whose process drew `instance`.
+    /// Returns the executor ID for one session of a worker. `instance` is the random ID of the worker's process.
     pub fn name(instance: u64, worker: u64, stay: u64) -> String {
         format!("{instance:016x}-{worker}-{stay}")
     }
 
-    /// The worker's number in such a name.
+    /// Parses the worker ID from an executor ID.
     pub fn worker(name: &str) -> Option<u64> {
         name.split('-').nth(1)?.parse().ok()
     }
 }
 
-/// A member, and whether it wants to leave: then it gets no more tasks.
+/// A registered worker. It gets no new tasks while it is draining.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Seat {
     pub(super) member: Member,
     pub(super) leaving: bool,
 }
 
-/// Members by the name of their stay.
+/// The registered workers by executor ID.
 pub(super) type Members = Arc<RwLock<BTreeMap<String, Seat>>>;
 
-/// The scheduler behind its door.
+/// Wraps Ballista's scheduler service with membership checks.
 pub(super) struct Gate {
     pub(super) server: Server,
     pub(super) members: Members,
     pub(super) aside: Arc<Aside>,
 }
 
-/// Workers that could not read what others may be able to: since when, and why.
+/// The workers that are excluded after a worker-local failure, by executor ID, with the time and the error.
 #[derive(Default)]
 pub(super) struct Aside(Mutex<BTreeMap<String, (Instant, String)>>);
 
 impl Aside {
-    /// Why workers get no tasks just now, by their numbers.
+    /// Returns the error that caused each current exclusion, by worker ID.
     pub(super) fn reasons(&self) -> BTreeMap<u64, String> {
         let aside = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let still = aside.iter().filter(|(_, (since, _))| since.elapsed() < ASIDE);
         still.filter_map(|(name, (_, why))| Some((Member::worker(name)?, why.clone()))).collect()
     }
 
-    /// Takes in how tasks ended, and says whether their worker gets others. One that could not read a file gets none for a while,
-    /// as long as somebody else is there; if nobody is, that was the end of the query.
+    /// Checks a worker's finished tasks for worker-local failures, and returns whether it may get new tasks.
+    ///
+    /// After such a failure, the worker is excluded for [`EXCLUSION_PERIOD`] if another worker is available. Otherwise
+    /// the failure is made non-retryable, which fails the query.
     fn judge(&self, name: &str, members: &BTreeMap<String, Seat>, ended: &mut [TaskStatus]) -> bool {
         let mut aside = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         aside.retain(|_, (since, _)| since.elapsed() < ASIDE);
@@ -93,7 +97,7 @@ impl Aside {
             }
             failed.count_to_failures = false;
             if others {
-                tracing::warn!(worker = name, error = failed.error, "a worker is set aside: others get its tasks of queries");
+                tracing::warn!(worker = name, error = failed.error, "worker excluded from queries; its tasks are reassigned to other workers");
                 aside.insert(name.to_owned(), (Instant::now(), failure(&failed.error).to_string()));
             } else {
                 failed.retryable = false;
@@ -107,7 +111,7 @@ impl Aside {
 type Never<T> = Result<Response<T>, tonic::Status>;
 
 fn closed<T>() -> Never<T> {
-    Err(tonic::Status::unimplemented("queries are run through this cluster's own services"))
+    Err(tonic::Status::unimplemented("Ballista's scheduler API is disabled; submit queries through Sheaf's own services"))
 }
 
 #[tonic::async_trait]
@@ -115,11 +119,12 @@ impl SchedulerGrpc for Gate {
     type ExecuteQueryPushStream = Pin<Box<dyn Stream<Item = Result<GetJobStatusResult, tonic::Status>> + Send>>;
 
     async fn poll_work(&self, mut request: Request<PollWorkParams>) -> Never<PollWorkResult> {
-        // Held through the call: a worker that is taken out has had its last word, and gets no task after it.
+        // Hold the lock for the whole call, so that a removed worker can neither report results nor receive tasks
+        // afterward.
         let members = self.members.read().await;
         let name = request.get_ref().metadata.as_ref().map(|m| m.id.clone()).unwrap_or_default();
         let Some(seat) = members.get(&name) else {
-            return Err(tonic::Status::failed_precondition(format!("`{name}` is no member of this cluster; join again")));
+            return Err(tonic::Status::failed_precondition(format!("worker `{name}` is not a member of this cluster; it must join again")));
         };
         let fit = self.aside.judge(&name, &members, &mut request.get_mut().task_status);
         if seat.leaving || !fit {
@@ -191,7 +196,7 @@ mod tests {
         let mut ended = failed(&format!("IO error: {ELSEWHERE}outside the allowed folders"));
         assert!(!aside.judge("a", &members, &mut ended) && retryable(&ended));
         assert!(!aside.judge("a", &members, &mut []) && aside.judge("b", &members, &mut []));
-        // Nobody else is left: the query ends with the reason.
+        // No other worker is available, so the failure is not retried and the query fails.
         assert!(aside.judge("b", &members, &mut ended) && !retryable(&ended));
         let alone = members.into_iter().filter(|(name, _)| name == "a").collect();
         assert!(aside.judge("a", &alone, &mut []));

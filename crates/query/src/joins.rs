@@ -1,7 +1,8 @@
-//! Which joins build a hash table and which sort, and which give one side whole to every task. A hash join is several
-//! times cheaper than sorting, but its built side must fit the memory of a task: it cannot spill. So joins whose built side
-//! is estimated to be larger sort both sides and merge them; and where an estimate was wrong the query is planned again
-//! with joins that all sort.
+//! Join strategy selection: broadcast hash join, partitioned hash join or sort-merge join.
+//!
+//! A hash join is several times cheaper than sorting, but DataFusion's cannot spill, so its build side must fit in a
+//! task's memory. Joins whose build side is estimated to be larger become sort-merge joins. If an estimate is wrong and
+//! the query runs out of memory, it is replanned with only sort-merge joins.
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ use sheaf_dataflow::physical::{self, PLANS_EXCHANGES, QuerySettings, Rules, afte
 use super::exchanged::AcrossExchanges;
 use super::reduction::Reduce;
 
-/// The optimizer's rules for a query on workers.
+/// Returns the physical optimizer rules for a distributed query.
 pub(super) fn distributed_rules() -> Rules {
     let across = |rule: Arc<dyn PhysicalOptimizerRule + Send + Sync>| match rule.name() == PLANS_EXCHANGES {
         true => Arc::new(AcrossExchanges(rule)) as _,
@@ -35,8 +36,8 @@ pub(super) fn distributed_rules() -> Rules {
     rules
 }
 
-/// Cuts both sides of a join alike unless every task can have one of them whole; then makes sort-merge joins of those
-/// whose built side would not fit.
+/// Partitions both sides of a hash join unless its build side can be broadcast, and converts it to a sort-merge join if
+/// the build side would not fit in memory.
 #[derive(Debug)]
 struct ChooseJoins;
 
@@ -47,7 +48,7 @@ impl PhysicalOptimizerRule for ChooseJoins {
         let whole = config.optimizer.hash_join_single_partition_threshold;
         let chosen = plan.transform_up(|node| {
             let Some(join) = node.downcast_ref::<HashJoinExec>() else { return Ok(Transformed::no(node)) };
-            // A null-aware join exists as a hash join in one task only.
+            // A null-aware join is only implemented as a hash join in a single task.
             if join.null_aware || join.contains_projection() {
                 return Ok(Transformed::no(node));
             }
@@ -73,13 +74,18 @@ impl PhysicalOptimizerRule for ChooseJoins {
     }
 }
 
-/// Whether every task may have the built side whole: only rows of the other side then decide what comes out, and it is
-/// small. The scheduler would cut the join otherwise, too, but exchange rows for it that lie right already.
+/// Returns whether the build side can be broadcast: the join type must allow it, and the side must be smaller than the
+/// threshold.
+///
+/// Ballista's scheduler would partition any other join itself, but would also shuffle inputs that are already
+/// partitioned correctly.
 fn spreads(join: &HashJoinExec, whole: usize) -> Result<bool> {
     Ok(probe_decides(join) && (1..whole).contains(&whole_bytes(join.left().as_ref())?))
 }
 
-/// Whether no row of the built side comes out for the lack of a partner, or once for many.
+/// Returns whether the join's output can be computed per probe row, so that the build side can be broadcast.
+///
+/// This excludes join types that emit unmatched build rows, or emit a build row once for many matches.
 pub(super) fn probe_decides(join: &HashJoinExec) -> bool {
     matches!(
         join.join_type(),
@@ -87,9 +93,10 @@ pub(super) fn probe_decides(join: &HashJoinExec) -> bool {
     )
 }
 
-/// Bytes of a side that every task would have: the largest of the guesses that there are; 0: nobody knows. When the
-/// scheduler looks again the plan is another, a projection may have become part of the filter below it, and the guess is
-/// that of the filter.
+/// Returns the largest available size estimate of a build side in bytes, or 0 if there is none.
+///
+/// The estimates include the input of a projection. When Ballista's scheduler re-examines the plan, the projection may
+/// have been merged into the filter below it, and it then uses the filter's estimate.
 fn whole_bytes(side: &dyn ExecutionPlan) -> Result<usize> {
     let known = StatisticsContext::new().compute(side, &StatisticsArgs::new())?;
     let by_rows = known.num_rows.get_value().map_or(0, |rows| rows.saturating_mul(row_bytes(side)));
@@ -101,7 +108,7 @@ fn whole_bytes(side: &dyn ExecutionPlan) -> Result<usize> {
     Ok(by_rows.max(by_bytes).max(below))
 }
 
-/// Whether what one task builds of a join fits.
+/// Returns whether one task's share of the build side is estimated to fit in `limit` bytes.
 fn fits(join: &HashJoinExec, partitions: usize, limit: usize) -> Result<bool> {
     let parts = match join.partition_mode() {
         PartitionMode::CollectLeft => 1,
@@ -122,8 +129,10 @@ fn sorting(join: &HashJoinExec) -> Result<SortMergeJoinExec> {
     )
 }
 
-/// The condition of a sort-merge join as DataFusion 55 needs it. One that reads no column, as what is left of `ON l.k = r.k AND l.x < NULL`,
-/// is taken for true, so it gets one. And its columns must allow nulls: rows without a partner are shown to it, too.
+/// Rewrites the filter of a sort-merge join to work around two problems in DataFusion 55.
+///
+/// A filter that references no column, such as the remainder of `ON l.k = r.k AND l.x < NULL`, is treated as true, so
+/// it is given a column. The filter's columns are also made nullable, because it is evaluated on unmatched rows too.
 fn with_fit_condition(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let Some(join) = node.downcast_ref::<SortMergeJoinExec>() else { return Ok(Transformed::no(node)) };
     let Some(filter) = join.filter() else { return Ok(Transformed::no(node)) };
@@ -144,8 +153,10 @@ fn with_fit_condition(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dy
     Ok(Transformed::yes(Arc::new(join)))
 }
 
-/// The same condition over columns of the left side, then of the right: a sort-merge join takes them so, whatever order they
-/// are said to have, and a join whose sides were swapped has them the other way.
+/// Reorders a join filter's columns so that those of the left side come first.
+///
+/// DataFusion's sort-merge join assumes this order regardless of the filter's column indices, but a join whose sides
+/// were swapped has the right side's columns first.
 fn left_first(filter: &JoinFilter) -> Result<JoinFilter> {
     let indices = filter.column_indices();
     let mut order: Vec<usize> = (0..indices.len()).collect();
@@ -155,7 +166,7 @@ fn left_first(filter: &JoinFilter) -> Result<JoinFilter> {
         let Some(column) = expr.downcast_ref::<Column>() else { return Ok(Transformed::no(expr)) };
         let at = place(column.index());
         let at =
-            at.ok_or_else(|| DataFusionError::Internal(format!("the condition of a join has no column {}", column.index())))?;
+            at.ok_or_else(|| DataFusionError::Internal(format!("the join filter has no column {}", column.index())))?;
         Ok(Transformed::yes(Arc::new(Column::new(column.name(), at)) as Arc<dyn PhysicalExpr>))
     })?;
     let fields: Vec<Field> = order.iter().map(|&at| filter.schema().field(at).clone()).collect();
@@ -178,7 +189,7 @@ mod tests {
         assert_eq!(distributed_rules().iter().filter(|rule| rule.name() == PLANS_EXCHANGES).count(), 1);
     }
 
-    /// Under another name of the rule before it ours would run first, and find no join that has its mode.
+    /// If DataFusion renamed the preceding rule, `ChooseJoins` would run first, before any join has its partition mode.
     #[test]
     fn joins_are_chosen_right_after_they_have_their_mode() {
         let rules = distributed_rules();

@@ -26,7 +26,8 @@ use sheaf_dataflow::unary;
 use super::bucket::external;
 use super::relay::Relays;
 
-/// Rewrites a task's plan so that blocks above `limit` bytes are streamed, unless they are in the local folder `work_dir`.
+/// Rewrites a task's plan so that blocks above `limit` bytes are streamed, unless they are in the local directory
+/// `work_dir`.
 pub(super) fn stream_large_blocks(
     plan: Arc<dyn ExecutionPlan>,
     limit: usize,
@@ -57,7 +58,8 @@ fn decoded_bytes(block: &PartitionLocation, row_bytes: usize) -> usize {
     count(statistics.num_bytes).max(count(statistics.num_rows).saturating_mul(row_bytes))
 }
 
-/// Returns the rows of a shuffle reader, and then those of its large blocks. A reader promises no order among blocks.
+/// Returns the rows of a shuffle reader, followed by those of its large blocks. A shuffle reader guarantees no order
+/// among blocks.
 #[derive(Debug)]
 struct LargeBlocksExec {
     input: Arc<dyn ExecutionPlan>,

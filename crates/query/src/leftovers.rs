@@ -1,16 +1,17 @@
-//! Removing what a query wrote while its last writers still end: one that was stopped finishes the call that it is in, and may
-//! make a file in a folder that is just being emptied.
+//! Shuffle directory cleanup, with retries.
+//!
+//! A canceled task still finishes its current call, and may create a file in a directory that is being removed.
 
 use std::io::{ErrorKind, Result};
 use std::path::Path;
 use std::time::Duration;
 
-/// First pause before another attempt; each next one is twice as long.
+/// Delay before the first retry. It doubles with each further attempt.
 const PAUSE: Duration = Duration::from_millis(10);
-/// Attempts: some five seconds in all.
+/// Maximum number of attempts, which take about five seconds in total.
 const ATTEMPTS: u32 = 10;
 
-/// Removes a folder with all that lies in it; none there is as good.
+/// Removes a directory recursively. Succeeds if it does not exist.
 pub(super) async fn remove(folder: &Path) -> Result<()> {
     let mut pause = PAUSE;
     for _ in 1..ATTEMPTS {
@@ -46,7 +47,7 @@ mod tests {
         let writer = std::thread::spawn(move || {
             let began = Instant::now();
             while began.elapsed() < Duration::from_millis(100) {
-                // The folder may be gone already: so ends a task that was stopped.
+                // Once the directory is gone the write fails, which is also how a canceled task ends.
                 let written = std::fs::write(below.join(format!("late-{:?}", began.elapsed())), "rows");
                 begun.store(true, Ordering::Release);
                 if written.is_err() {

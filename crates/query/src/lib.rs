@@ -1,30 +1,34 @@
-//! The distributed query engine: Apache DataFusion Ballista, embedded. The coordinator is its scheduler, workers are its
-//! executors; calls between them go over our own channels, so its own protocol is open to nobody. No other room names it.
+//! Distributed SQL execution with an embedded Apache DataFusion Ballista.
 //!
-//! | file | what it does |
+//! The coordinator runs Ballista's scheduler, and each worker runs an executor. Their calls use Sheaf's own channels,
+//! so Ballista's protocol is not exposed. No other crate depends on Ballista directly.
+//!
+//! | Module | Purpose |
 //! |---|---|
-//! | `config.rs` | sessions and settings that scheduler, executors and planners share |
-//! | `blocks.rs`, `estimate.rs` | the number of shuffle partitions, from the estimated size of the data |
-//! | `joins.rs` | which joins hash and which sort |
-//! | `exchanged.rs` | what planners may not take for known above an exchange |
-//! | `codec.rs`, `travel.rs` | our nodes on the wire, and whether every plan arrives as it was |
-//! | `deep_plans.rs` | stages that are nested too deeply for one protobuf message |
-//! | `scheduler.rs`, `gate.rs` | the coordinator's side: members, queries, tasks of lost workers |
-//! | `executor.rs`, `stage.rs`, `polite.rs` | a worker's side: polling, cancelling |
-//! | `task_memory.rs`, `large_blocks.rs` | the memory of tasks, and shuffle blocks that are too large to buffer |
-//! | `neighbours.rs`, `relay.rs`, `depot.rs` | rows of other workers: of this machine, over the network, and their copies for when a worker is gone |
-//! | `leftovers.rs` | removing what a query wrote |
-//! | `serving.rs` | this worker's rows for others |
-//! | `bucket.rs`, `shards.rs`, `runs.rs`, `notes.rs` | the shard writer |
-//! | `external_sort.rs`, `spill_file.rs` | buckets that do not fit into memory |
-//! | `prepare.rs` | a job's query to canonical shards |
-//! | `select.rs` | a question to rows |
-//! | `sight.rs` | what people see of a query's stages |
+//! | `prepare`, `single_task` | run a job's query and write the result as canonical shards |
+//! | `adhoc` | runs an ad-hoc query and streams its result |
+//! | `config` | session settings shared by planners, the scheduler and executors |
+//! | `partition_count`, `estimate` | choose the number of shuffle partitions from the data size |
+//! | `joins`, `semi_join_reduction` | join strategy selection and semi-join reduction |
+//! | `reset_properties_after_shuffle`, `broadcast_join_fallback` | workarounds for unsafe plan rewrites |
+//! | `codec`, `deep_plans`, `plan_roundtrip_check` | plan serialization and its verification |
+//! | `scheduler`, `scheduler_auth` | the coordinator's side: membership, query submission and worker loss |
+//! | `executor`, `task_runner`, `cancellable_exec` | a worker's side: polling, retries and cancellation |
+//! | `task_memory`, `large_blocks` | task memory, and streaming of large shuffle blocks |
+//! | `server`, `fetch_proxy`, `local_read` | serve and fetch shuffle data |
+//! | `replication`, `cleanup` | replicate shuffle data to the object store, and remove it |
+//! | `bucket`, `shard_writer`, `commit_markers` | the shard writer |
+//! | `bucket_spill`, `external_sort`, `spill_file` | buckets that do not fit in memory |
+//! | `progress` | progress and statistics of a query's stages |
 //!
-//! A worker that leaves in order gets no more tasks, finishes those that it has, and stays until no question needs its rows.
-//! A lost worker costs the tasks that it was running. What it wrote for later stages of a job's query was copied to the
-//! store before the task counted as done, so no stage is ever rolled back: release 55.0.0 gives rows twice after that.
-//! Questions are not copied: one that loses rows starts over.
+//! # Fault tolerance
+//!
+//! A draining worker gets no new tasks, finishes its running ones, and stays until no ad-hoc query needs its shuffle
+//! data.
+//!
+//! When a worker is lost, only its running tasks are repeated. A job's query copies each task's shuffle output to the
+//! object store before the task counts as done, so no stage is ever rolled back. This matters because Ballista 55.0.0
+//! returns duplicate rows after a rollback. Ad-hoc queries are not replicated, and restart if they lose shuffle data.
 
 mod alone;
 mod blocks;
@@ -81,7 +85,7 @@ use sheaf_dataflow::scratch::Scratch;
 use sheaf_dataflow::sql;
 use sheaf_dataflow::stores::Stores;
 
-/// The coordinator's part of the engine; cheap to clone.
+/// The coordinator's entry point for running distributed queries. Cheap to clone.
 #[derive(Clone)]
 pub struct Queries {
     scheduler: Scheduler,
@@ -92,9 +96,9 @@ pub struct Queries {
 }
 
 impl Queries {
-    /// Starts without workers.
+    /// Starts the query scheduler, initially without workers.
     pub async fn start(stores: Stores, peers: Arc<dyn Peers>) -> Result<Self, DataError> {
-        let spill = |source| DataError::Spill { action: "create a folder", source };
+        let spill = |source| DataError::Spill { action: "create a directory", source };
         let copies = Scratch::new(None, "sheaf-copies-").map_err(spill)?;
         let depot = depot::Depot::new(stores.clone(), copies.path().to_owned());
         let relays = Relays::new(peers, depot, Handle::current()).map_err(spill)?;
@@ -107,28 +111,28 @@ impl Queries {
         })
     }
 
-    /// The same engine for one query, which shows in `sight`.
+    /// Returns a handle to the same scheduler that reports the progress of one query to `tracker`.
     pub fn seen_in(&self, sight: &Sight) -> Self {
         Self { sight: sight.clone(), ..self.clone() }
     }
 
-    /// What the coordinator serves to workers.
+    /// Returns the gRPC routes that the coordinator serves to workers.
     pub fn routes(&self) -> Routes {
         self.scheduler.routes()
     }
 
-    /// Who the workers are, and what they are told.
+    /// Returns the scheduler, which tracks workers and sends them signals.
     pub fn scheduler(&self) -> &Scheduler {
         &self.scheduler
     }
 }
 
-/// How an error of a task begins that may be its worker's fault alone: another worker may be able to read the file.
+/// Prefix of task errors that may be local to one worker, such as a file that other workers can still read.
 const ELSEWHERE: &str = "on this worker: ";
 
-/// An error that the engine hands on as text, sorted again by what can be done about it.
+/// Converts an error that Ballista reports as a string back into a [`DataError`] of the appropriate kind.
 fn failure(text: &str) -> DataError {
-    /// As it is said, and as it is written down where an error is shared by several streams.
+    /// The `Display` form of an out-of-memory error, and the `Debug` form used when several streams share the error.
     const EXHAUSTED: [&str; 2] = ["Resources exhausted", "ResourcesExhausted("];
     let text = text.trim();
     if let Some((_, file)) = text.split_once(CHANGED) {
@@ -145,7 +149,8 @@ fn failure(text: &str) -> DataError {
     }
 }
 
-/// What an error says that was written down with all that it is made of: `DataFusionError(Shared(Execution("…")))`.
+/// Extracts the unescaped message from a `Debug`-formatted error such as `DataFusionError(Shared(Execution("…")))`.
+/// Other strings are returned unchanged.
 fn said(text: &str) -> String {
     let written = || {
         let made = &text[text.find("DataFusionError(")?..];
@@ -170,13 +175,13 @@ fn said(text: &str) -> String {
     out.trim_start_matches(ELSEWHERE).to_owned()
 }
 
-/// Of a plan that could not be sent why, without the plan.
+/// Extracts the cause from a plan serialization error, dropping the printed plan. Other strings are returned unchanged.
 fn unsent(text: &str) -> &str {
     let why = text.split_once("extension codec failed with [").map(|(_, why)| why);
     why.map_or(text, |why| why.split_once("]. Plan: ").map_or(why, |(why, _)| why))
 }
 
-/// The text without what each layer put before it.
+/// Removes the prefixes that Ballista, DataFusion and Arrow add to an error message.
 fn plain(text: &str) -> String {
     let layers = ["Job failed due to stage ", "DataFusion error: ", "Execution error: ", "Arrow error: ", "External error: "];
     let mut rest = text;

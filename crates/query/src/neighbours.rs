@@ -1,6 +1,9 @@
-//! Workers on one machine read each other's exchanged rows as files. Each says on a board, a folder of this machine that
-//! belongs to its user alone, where its rows lie; before a task starts, what it reads of a neighbour is linked into the
-//! worker's own folder, where the engine finds it. Whatever cannot be linked comes over the network as ever.
+//! Local shuffle reads between workers on the same machine.
+//!
+//! Each worker registers a symlink to its shuffle directory in a *registry* directory that only the current user can
+//! access. Before a task starts, the shuffle files that it needs from such workers are hard-linked into its own
+//! worker's directory, where Ballista reads them as local files. Files that cannot be linked are fetched over the
+//! network.
 
 use std::fs;
 use std::io;
@@ -14,16 +17,16 @@ use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::physical_plan::ExecutionPlan;
 use std::sync::Arc;
 
-/// Where workers of this machine find each other.
+/// Finds and links the shuffle files of other workers on this machine.
 #[derive(Debug, Clone)]
 pub(super) struct Neighbours {
-    /// Rows of this worker.
+    /// This worker's shuffle directory.
     work: PathBuf,
-    /// Absent where there is no folder that is the user's alone.
+    /// The registry directory, or `None` if no directory private to the user is available.
     board: Option<PathBuf>,
 }
 
-/// A worker's line on the board, until dropped.
+/// A worker's entry in the registry directory, which is removed on drop.
 #[derive(Debug)]
 pub(super) struct Notice(Option<PathBuf>);
 
@@ -36,16 +39,16 @@ impl Drop for Notice {
 }
 
 impl Neighbours {
-    /// For rows in `work`; the board is below a folder for temporary files.
+    /// Creates a linker for the shuffle directory `work`, with the registry under the directory `temporary`.
     pub(super) fn new(work: &Path, temporary: &Path) -> Self {
         let board = board(work, temporary);
         if let Err(error) = &board {
-            tracing::info!(%error, "rows of workers on this machine come over the network, too");
+            tracing::info!(%error, "local shuffle reads are unavailable; shuffle data of workers on this machine is fetched over the network");
         }
         Self { work: work.to_owned(), board: board.ok() }
     }
 
-    /// Says that the rows of an executor lie here.
+    /// Registers this worker's shuffle directory under the given executor ID.
     pub(super) fn notice(&self, executor: &str) -> Notice {
         let Some(board) = &self.board else { return Notice(None) };
         self.clear(board);
@@ -53,13 +56,13 @@ impl Neighbours {
         match symlink(&self.work, &line) {
             Ok(()) => Notice(Some(line)),
             Err(error) => {
-                tracing::info!(%error, "other workers of this machine get rows over the network");
+                tracing::info!(%error, "failed to register for local shuffle reads; other workers on this machine fetch over the network");
                 Notice(None)
             }
         }
     }
 
-    /// Removes lines that lead nowhere, and those of earlier stays: processes that were killed left them.
+    /// Removes dangling entries that killed processes left behind, and entries from this worker's earlier sessions.
     fn clear(&self, board: &Path) {
         let Ok(lines) = fs::read_dir(board) else { return };
         for line in lines.flatten().map(|line| line.path()) {
@@ -69,7 +72,7 @@ impl Neighbours {
         }
     }
 
-    /// Links what a plan reads of neighbours.
+    /// Hard-links the shuffle files that `plan` reads from other workers on this machine.
     pub(super) fn link(&self, plan: &Arc<dyn ExecutionPlan>) -> Result<()> {
         let Some(board) = &self.board else { return Ok(()) };
         plan.apply(|node| {
@@ -89,14 +92,14 @@ impl Neighbours {
         if here.exists() || !there.exists() {
             return Ok(());
         }
-        // Readers look for the rows: their index comes first.
+        // Link the index first, because readers only check that the data file exists.
         let index = |data: &Path| data.with_extension("arrow.index");
         let linked = match location.is_sort_shuffle {
             true => link(&index(&there), &index(&here)).and_then(|()| link(&there, &here)),
             false => link(&there, &here),
         };
         if let Err(error) = linked {
-            tracing::debug!(%error, file = %there.display(), "rows of a neighbour come over the network");
+            tracing::debug!(%error, file = %there.display(), "failed to link a local shuffle file; fetching it over the network");
         }
         Ok(())
     }
@@ -107,7 +110,7 @@ fn link(there: &Path, here: &Path) -> io::Result<()> {
         fs::create_dir_all(folder)?;
     }
     match fs::hard_link(there, here) {
-        // Another task of this worker was faster.
+        // Another task on this worker has already linked the file.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         linked => linked,
     }
@@ -116,13 +119,15 @@ fn link(there: &Path, here: &Path) -> io::Result<()> {
 fn remove(line: &Path) {
     match fs::remove_file(line) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::debug!(%error, line = %line.display(), "a line stays on the board");
+            tracing::debug!(%error, line = %line.display(), "failed to remove an entry from the local shuffle registry");
         }
         _ => {}
     }
 }
 
-/// The folder of this user; whoever could write to it could give us rows.
+/// Creates or opens the current user's registry directory.
+///
+/// Fails if another user can access it, because anyone who can write to it could inject rows into queries.
 fn board(work: &Path, temporary: &Path) -> io::Result<PathBuf> {
     let user = fs::metadata(work)?.uid();
     let board = temporary.join(format!("sheaf-exchange-{user}"));
@@ -133,7 +138,7 @@ fn board(work: &Path, temporary: &Path) -> io::Result<PathBuf> {
     let facts = fs::symlink_metadata(&board)?;
     match facts.is_dir() && facts.uid() == user && facts.mode() & 0o077 == 0 {
         true => Ok(board),
-        false => Err(io::Error::other(format!("{} is open to other users", board.display()))),
+        false => Err(io::Error::other(format!("{} is accessible to other users", board.display()))),
     }
 }
 

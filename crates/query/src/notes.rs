@@ -1,5 +1,6 @@
-//! Notes about buckets that are written: one small object each, beside the files. The notes are the truth about what is
-//! committed; a file that none names is garbage.
+//! Commit markers for the shard writer: one small JSON object per written bucket, stored next to the data files.
+//!
+//! The markers are the source of truth for what is committed. A data file that no marker references is garbage.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::stores::Stores;
 
-/// Notes that are read at the same time.
+/// Number of markers that are read concurrently.
 const PARALLEL: usize = 16;
 
-/// A committed bucket.
+/// The commit marker of one bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Note {
@@ -47,7 +48,7 @@ impl Note {
     }
 }
 
-/// The notes of a job's area.
+/// Reads and writes the commit markers in a job's output area.
 #[derive(Debug, Clone)]
 pub(super) struct Notes {
     stores: Stores,
@@ -55,13 +56,14 @@ pub(super) struct Notes {
 }
 
 impl Notes {
-    /// Of the area at a location.
+    /// Creates a marker store for the output area at the location `area`.
     pub(super) fn new(stores: &Stores, area: &str) -> Self {
-        // Earlier releases wrote notes of another format to `buckets`. A job that resumes after an upgrade ignores those.
+        // Earlier releases wrote markers of a different format to `buckets`. A job that resumes after an upgrade
+        // ignores them.
         Self { stores: stores.clone(), folder: format!("{}/commits", area.trim_end_matches('/')) }
     }
 
-    /// Commits a bucket. One that is committed already must be the same: rows depend on the job alone.
+    /// Commits a bucket. If it is already committed, the contents must match, because the rows depend only on the job.
     pub(super) async fn add(&self, note: &Note) -> Result<(), DataError> {
         let location = format!("{}/{:05}.json", self.folder, note.bucket);
         let bytes = serde_json::to_vec(note).map_err(|e| DataError::internal(&location, e))?;
@@ -79,13 +81,13 @@ impl Notes {
         }
     }
 
-    /// Numbers of the committed buckets.
+    /// Returns the numbers of the committed buckets.
     pub(super) async fn buckets(&self) -> Result<BTreeSet<u32>, DataError> {
         let number = |location: &String| location.rsplit('/').next()?.strip_suffix(".json")?.parse().ok();
         Ok(self.stores.list(&self.folder).await?.iter().filter_map(number).collect())
     }
 
-    /// All notes by bucket.
+    /// Returns all markers, sorted by bucket.
     pub(super) async fn all(&self) -> Result<Vec<Note>, DataError> {
         let found = self.stores.list(&self.folder).await?;
         let read = found.into_iter().map(|location| async move { self.read(&location).await });
@@ -94,7 +96,7 @@ impl Notes {
         Ok(notes)
     }
 
-    /// Takes all commits back.
+    /// Deletes all markers, so that no bucket is committed.
     pub(super) async fn clear(&self) -> Result<(), DataError> {
         self.stores.delete_folder(&self.folder).await.map(drop)
     }

@@ -1,6 +1,8 @@
-//! Plans that stop when they are told to. The engine's writers run a plan in tasks of their own, which nobody can end
-//! from outside, and a join that makes many rows of few may compute for long before it reads again: so the plan itself
-//! looks whether it is still wanted, and gives way now and then. Put around nodes when a task starts, never sent anywhere.
+//! Cooperative cancellation and yielding for running plans.
+//!
+//! Ballista's shuffle writers run a plan in Tokio tasks that cannot be aborted from outside, and an expanding join can
+//! compute for a long time without polling its input. Wrapper operators therefore check a cancellation token and yield
+//! to the runtime periodically. They are inserted when a task starts and are never serialized.
 
 use std::fmt;
 use std::pin::Pin;
@@ -23,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use sheaf_dataflow::unary;
 
-/// Time after which others get their turn.
+/// Time for which a stream may run before it yields to other tasks.
 const TURN: Duration = Duration::from_millis(50);
 
 /// A plan gets a wrapper at least every so many operators. Starting and polling a plan recurse through all of them, on
@@ -34,7 +36,7 @@ const STACK_RESERVE: usize = 1 << 20;
 /// The size of an additional stack segment, in bytes.
 const STACK_SEGMENT: usize = 8 << 20;
 
-/// A writer's plan that stops with a token: at its sources, its joins and its end.
+/// Makes a shuffle writer's plan cancellable by wrapping its leaves, its joins and the writer's direct inputs.
 pub(super) fn polite(writer: Arc<dyn ExecutionPlan>, token: &CancellationToken) -> Result<Arc<dyn ExecutionPlan>> {
     let around = |input| Arc::new(PoliteExec { input, token: token.clone() }) as Arc<dyn ExecutionPlan>;
     let mut operators = 0_usize;
@@ -58,7 +60,7 @@ pub(super) fn polite(writer: Arc<dyn ExecutionPlan>, token: &CancellationToken) 
     writer.replace_children(ends, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
 }
 
-/// Passes on what its input gives, and gives way between batches.
+/// Passes its input through, checking for cancellation and yielding between batches.
 #[derive(Debug)]
 struct PoliteExec {
     input: Arc<dyn ExecutionPlan>,
@@ -97,7 +99,7 @@ impl ExecutionPlan for PoliteExec {
 struct Turns {
     input: SendableRecordBatchStream,
     token: CancellationToken,
-    /// When others last had their turn.
+    /// The time at which the stream last yielded.
     since: Instant,
 }
 

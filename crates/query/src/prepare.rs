@@ -1,5 +1,8 @@
-//! A job's query to canonical shards: planned over the pinned tables, exchanged on our buckets, written by our node. A
-//! bucket that is committed is never computed again, whoever starts the query over. A small query is tried as one task first (`alone`).
+//! Materializes a job's query as canonical shards.
+//!
+//! The query is planned over the pinned tables, shuffled by bucket, and written by the shard writer. A committed bucket
+//! is never written again, even if the query restarts. A small query is first tried as a single task (see the
+//! `single_task` module).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,21 +30,21 @@ use super::task_memory::MemoryMode;
 use super::{Member, Queries, blocks};
 use crate::tuning::Tuning;
 
-/// Bytes of the snapshot that one bucket takes.
+/// Target number of input bytes per bucket.
 const BUCKET_BYTES: u64 = 16 << 20;
-/// Fewest buckets, so that several workers can write.
+/// Minimum number of buckets, so that several workers can write in parallel.
 const FEWEST: u64 = 8;
-/// Most buckets.
+/// Maximum number of buckets.
 const MOST: u64 = 4096;
 /// The number of files that are pinned concurrently.
 const CONCURRENT_PINS: usize = 16;
 
-/// How a job's query is run.
+/// Options for materializing a job's query.
 #[derive(Debug, Clone)]
 pub struct Preparing {
-    /// Folder of the prepared rows.
+    /// The store directory for the prepared rows.
     pub area: String,
-    /// Folder for copies of exchanged rows, removed when the query has ended.
+    /// The store directory for replicas of shuffle data. It is removed when the query succeeds.
     pub copies: String,
     /// The number of shuffle partitions. By default it follows the size of the data.
     pub partitions: Option<usize>,
@@ -51,8 +54,9 @@ pub struct Preparing {
 }
 
 impl Queries {
-    /// Computes the rows of a planned query and writes them; gives the dataset that reads them. Without a worker it waits
-    /// for one: `report` hears so as no task at all.
+    /// Runs a planned query, writes its rows, and returns the dataset that reads them.
+    ///
+    /// If there is no worker, it waits for one and meanwhile calls `report` with zero tasks.
     pub async fn prepare(
         &self,
         planned: &Planned,
@@ -91,17 +95,17 @@ impl Queries {
                 };
                 let all = notes.all().await?;
                 let rows = |notes: &[Note]| notes.iter().map(Note::rows).sum::<u64>();
-                // What the writers were given, and what was there before, is what must be there now.
+                // The committed rows must equal those committed earlier plus those shuffled to the writers in this run.
                 if rows(&all) == rows(&done) + written {
                     let dataset = self.dataset(&planned.dataset, &preparing.area, &all).await?;
                     self.stores.delete_folder(&preparing.copies).await?;
                     return Ok(dataset);
                 }
-                let message = format!("{} rows were committed, {} were expected", rows(&all), rows(&done) + written);
+                let message = format!("{} rows were committed, but {} were expected", rows(&all), rows(&done) + written);
                 if !std::mem::take(&mut again) {
                     return Err(DataError::internal("prepared rows", message));
                 }
-                tracing::warn!(why = message, "the prepared rows are not complete; they are computed again from the start");
+                tracing::warn!(why = message, "the prepared rows are incomplete; recomputing them from the start");
                 notes.clear().await?;
             }
         })
@@ -112,7 +116,8 @@ impl Queries {
         SessionContext::new_with_state(config::state(&self.stores, config, planned.now_ns))
     }
 
-    /// Runs the query for the buckets that are not there yet; gives the rows that the writers were given.
+    /// Runs the query for the buckets that are not committed yet. Returns the number of rows that were shuffled to the
+    /// writers.
     async fn run(
         &self,
         (planned, general): (&Planned, &General),
@@ -123,6 +128,7 @@ impl Queries {
     ) -> Result<u64, DataError> {
         let members = self.workers(report).await;
         let mut tuning = Tuning::new(&members, mode, preparing.partitions, Some(preparing.copies.clone()));
+        // Replan with more shuffle partitions until the estimated data size needs no more.
         let (context, rows) = loop {
             let context = self.session(planned, &tuning);
             let logical = general.plan(&context, &self.stores, &planned.dataset).await?;
@@ -139,7 +145,7 @@ impl Queries {
         query.exchanged().await
     }
 
-    /// The workers, as soon as there is one.
+    /// Waits until at least one worker is available, and returns the available workers.
     pub(super) async fn workers(&self, report: &mut (impl FnMut(QueryProgress) + Send)) -> Vec<Member> {
         let mut changes = self.scheduler.changes();
         loop {
@@ -149,11 +155,13 @@ impl Queries {
                 return members;
             }
             report(QueryProgress::default());
-            // The scheduler lives as long as this does; the time is for whoever watches.
+            // The channel cannot close while `self` holds the scheduler. The timeout makes the loop report progress
+            // every second.
             drop(tokio::time::timeout(Duration::from_secs(1), changes.changed()).await);
         }
     }
 
+    /// Pins the files of the committed buckets and returns them as a dataset.
     pub(super) async fn dataset(&self, from: &Dataset, area: &str, notes: &[Note]) -> Result<Dataset, DataError> {
         let mut written = Written::new(from, area);
         let mut pins = Vec::new();
@@ -171,7 +179,7 @@ impl Queries {
     async fn pin(&self, location: String, file: &BucketFile) -> Result<PinnedFile, DataError> {
         let pinned = PinnedFile::pin(&self.stores, &location, file.name.clone()).await?;
         if pinned.size != file.bytes {
-            let message = format!("it has {} bytes, its note says {}", pinned.size, file.bytes);
+            let message = format!("the file has {} bytes, but its commit marker records {}", pinned.size, file.bytes);
             return Err(DataError::internal(location, message));
         }
         Ok(pinned)
@@ -190,7 +198,7 @@ fn snapshot_bytes(dataset: &Dataset) -> u64 {
     tables.iter().flat_map(|table| &table.files).fold(0, |bytes, file| u64::saturating_add(bytes, file.size))
 }
 
-/// Bits that say the bucket; they depend on the snapshot alone.
+/// Returns the number of hash bits that form the bucket number. It depends only on the snapshot.
 pub(super) fn bits(dataset: &Dataset) -> u32 {
     let Source::Query(_) = &dataset.source else { return 0 };
     bucket_bits(snapshot_bytes(dataset), FEWEST)
@@ -200,6 +208,7 @@ fn bucket_bits(bytes: u64, fewest: u64) -> u32 {
     bytes.div_ceil(BUCKET_BYTES).clamp(fewest, MOST).next_power_of_two().trailing_zeros()
 }
 
+/// Extends the plan `rows` with bucketing, a shuffle by bucket, and the shard writer.
 fn writing(
     rows: Arc<dyn ExecutionPlan>,
     dataset: &Dataset,

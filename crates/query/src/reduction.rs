@@ -1,6 +1,9 @@
-//! Semi-join reduction. The engine joins tables in the order in which they are written, so that rows are
-//! exchanged, joined and summed up which a small filtered table turns away in the end. Here that table is read once more, and turns them
-//! away where they are scanned. The join itself stays: no column changes its place, and no node has more rows than before.
+//! Semi-join reduction: filters a large table by the join keys of a small filtered table, directly above its scan.
+//!
+//! DataFusion joins tables in the order in which they are written. Many rows may therefore be shuffled, joined and
+//! aggregated before a small filtered table eliminates them. This rule reads the small table a second time and applies
+//! it as a semi-join at the large table's scan. The original join stays in place, so no column changes position and no
+//! operator sees more rows than before.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -22,19 +25,19 @@ use sheaf_dataflow::physical::built_bytes;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// Rows of a join's side from which a stage more pays.
+/// Minimum number of rows scanned by a join input for a reduction to be worth an additional stage.
 const LEAST_ROWS: usize = 50_000;
-/// A table is read again for one with so many times its rows.
+/// A small table is read again only to reduce a table with at least this many times its rows.
 const TIMES: usize = 4;
 
-/// Stands before joins have their sides and modes.
+/// The semi-join reduction rule. It runs before the build sides and partition modes of joins are chosen.
 #[derive(Debug)]
 pub(super) struct Reduce;
 
 impl PhysicalOptimizerRule for Reduce {
     fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
         let whole = config.optimizer.hash_join_single_partition_threshold;
-        // From above: a table that was reduced reduces others.
+        // Traverse top-down, so that a table that has been reduced can in turn reduce others.
         let reduced = plan.transform_down(|node| {
             let Some(join) = node.downcast_ref::<HashJoinExec>() else { return Ok(Transformed::no(node)) };
             if let Some(earlier) = earlier(join)? {
@@ -66,7 +69,8 @@ impl PhysicalOptimizerRule for Reduce {
     }
 }
 
-/// `key IN (SELECT …)` above joins, asked of the key's table instead where that is a small part of what they read.
+/// Pushes the semi-join of `key IN (SELECT …)` below other joins to the key's table, if that table is a small part of
+/// their input.
 fn earlier(join: &HashJoinExec) -> Result<Option<Plan>> {
     let is_plain =
         join.filter().is_none() && join.fetch().is_none() && !join.contains_projection() && !needing_partners(join).is_empty();
@@ -77,7 +81,8 @@ fn earlier(join: &HashJoinExec) -> Result<Option<Plan>> {
     }
 }
 
-/// The sides whose rows change nothing unless their key is one of the other side's.
+/// Returns the sides (0 is left, 1 is right) whose unmatched rows do not affect the join's output, and can be filtered
+/// out early.
 fn needing_partners(join: &HashJoinExec) -> &'static [usize] {
     match join.join_type() {
         _ if join.null_aware || join.null_equality() == NullEquality::NullEqualsNull => &[],
@@ -91,7 +96,9 @@ fn index(expression: &Arc<dyn PhysicalExpr>) -> Option<usize> {
     expression.downcast_ref::<Column>().map(Column::index)
 }
 
-/// The input and its column that a column is a copy of, where leaving out the rows of a value there leaves out just those here.
+/// Traces an output column to the input and input column that it is copied from.
+///
+/// Returns `None` unless a filter on that column can be pushed through `node` without changing the result.
 fn origin(node: &Plan, column: usize) -> Option<(usize, usize)> {
     if node.fetch().is_some() {
         return None;
@@ -115,7 +122,8 @@ fn origin(node: &Plan, column: usize) -> Option<(usize, usize)> {
     }
 }
 
-/// Whether rows are left out, of a plan that only scans a table, filters it and reduces it; `None` of any other.
+/// Returns whether a simple plan, made of only scans, projections, filters and earlier reductions, filters any rows.
+/// Returns `None` for any other plan.
 fn filters(node: &Plan) -> Option<bool> {
     let is_reduction = node.downcast_ref::<HashJoinExec>().is_some_and(|join| *join.join_type() == JoinType::RightSemi);
     match node.children()[..] {
@@ -128,7 +136,7 @@ fn filters(node: &Plan) -> Option<bool> {
     }
 }
 
-/// Rows of all tables below a node; very many where that is not known.
+/// Returns the total number of rows scanned below `node`, or `usize::MAX` if it is unknown.
 fn scanned(node: &Plan) -> usize {
     if !node.children().is_empty() {
         return node.children().into_iter().map(scanned).fold(0, usize::saturating_add);
@@ -141,7 +149,8 @@ fn column_of(node: &Plan, column: usize) -> Arc<dyn PhysicalExpr> {
     Arc::new(Column::new(node.schema().field(column).name(), column))
 }
 
-/// One column with all values of a node's column, and maybe more: from a filtered table that every task may have `whole`.
+/// Returns a one-column plan that produces a superset of the values of `column`, if the column comes from a filtered
+/// table that is small enough to broadcast.
 fn keys_of(node: &Plan, column: usize, whole: usize) -> Result<Option<Plan>> {
     let field = Arc::clone(&node.schema().fields()[column]);
     match (filters(node), origin(node, column)) {
@@ -154,11 +163,13 @@ fn keys_of(node: &Plan, column: usize, whole: usize) -> Result<Option<Plan>> {
     }
 }
 
-/// The node without rows whose column has none of the keys, if that `spares` a join or an aggregate some, and the table that the column
-/// comes from has so many `rows`.
+/// Returns `node` with a semi-join against `keys` inserted above the scan that `column` comes from.
+///
+/// Returns `None` unless the scan's row count is within `rows` and the reduction saves work for a join or aggregate.
+/// `saves_work` is true if the recursion has already passed one.
 fn reduced(node: &Plan, column: usize, keys: &Plan, rows: RangeInclusive<usize>, spares: bool) -> Result<Option<Plan>> {
     if filters(node).is_some() {
-        // Floats that are one group may be two keys.
+        // Skip floats, because values that fall into one group may still be different join keys.
         if !spares || !rows.contains(&scanned(node)) || node.schema().field(column).data_type().is_floating() {
             return Ok(None);
         }

@@ -1,6 +1,8 @@
-//! How the engine reads rows of other workers: it connects by itself, and only to plain addresses, so it is given a
-//! socket of this process for each worker. Behind it a call goes on over our own channels, with their trust; where the
-//! worker is gone, the copy of what it wrote answers.
+//! Shuffle fetch proxy: routes Ballista's Arrow Flight requests over Sheaf's authenticated channels.
+//!
+//! Ballista opens its own connections, and only to plain addresses. It is therefore given one Unix socket in this
+//! process per remote worker. The proxy behind the socket forwards each request to that worker, and serves it from the
+//! replica in the object store if the worker is unreachable.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -41,24 +43,24 @@ use super::config::MAX_MESSAGE_BYTES;
 use super::depot::Depot;
 use sheaf_dataflow::scratch::Scratch;
 
-/// Time after which a connection that nobody asked for is closed: longer than any block is under way.
+/// Time after which an unused proxy is closed. It is longer than the transfer of any shuffle block.
 const UNUSED: Duration = Duration::from_secs(3600);
-/// Longest path of a folder for temporary files in which sockets fit, bytes.
+/// Maximum length in bytes of a temporary directory's path that still leaves space for the socket names.
 const LONGEST: usize = 70;
 
-/// Number of a socket, so that none comes twice.
+/// A counter that makes socket names unique.
 static SOCKET: AtomicU64 = AtomicU64::new(0);
 
-/// Another worker, as far as rows are asked of it.
+/// An Arrow Flight client for fetching shuffle data from another worker.
 #[async_trait]
 pub trait Peer: Send + Sync {
-    /// Asks for rows of a stage.
+    /// Fetches shuffle data as raw bytes (Flight `DoAction`).
     async fn action(&self, action: Action) -> Result<Streaming<arrow_flight::Result>, Status>;
-    /// The same, decoded.
+    /// Fetches shuffle data as record batches (Flight `DoGet`).
     async fn get(&self, ticket: Ticket) -> Result<Streaming<FlightData>, Status>;
 }
 
-/// How other workers are reached.
+/// Opens connections to other workers.
 #[async_trait]
 pub trait Peers: Send + Sync {
     /// Connects to a worker at `HOST:PORT`.
@@ -77,7 +79,7 @@ where
     }
 }
 
-/// A peer behind a channel.
+/// Creates a [`ShufflePeer`] that uses the given gRPC channel.
 pub fn peer<C>(channel: C) -> Arc<dyn Peer>
 where
     C: tonic::client::GrpcService<Body> + Clone + Send + Sync + 'static,
@@ -112,7 +114,7 @@ where
     }
 }
 
-/// Clients of other workers, one for each; cheap to clone.
+/// A Ballista client pool with one proxy per remote worker. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Relays {
     inner: Arc<Inner>,
@@ -122,7 +124,7 @@ struct Inner {
     peers: Arc<dyn Peers>,
     depot: Depot,
     folder: Arc<Scratch>,
-    /// Where relays live: a task's own runtime may end before they do.
+    /// The runtime on which proxies run, because they may outlive a task's own runtime.
     runtime: Handle,
     relays: Mutex<HashMap<String, Opened>>,
 }
@@ -141,25 +143,25 @@ struct Relay {
 impl Drop for Relay {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_file(&self.socket) {
-            tracing::debug!(%error, socket = %self.socket.display(), "the socket of a relay stays");
+            tracing::debug!(%error, socket = %self.socket.display(), "failed to remove the socket of a shuffle fetch proxy");
         }
     }
 }
 
 impl fmt::Debug for Relays {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Relays")
+        f.write_str("FetchProxyPool")
     }
 }
 
 impl Relays {
-    /// With sockets in a folder of their own that nobody else can open.
+    /// Creates a pool whose sockets are in a new private directory.
     pub(super) fn new(peers: Arc<dyn Peers>, depot: Depot, runtime: Handle) -> std::io::Result<Self> {
         let folder = Arc::new(Scratch::new(folder(&std::env::temp_dir()), "sheaf-relay-")?);
         Ok(Self { inner: Arc::new(Inner { peers, depot, folder, runtime, relays: Mutex::default() }) })
     }
 
-    /// The same with connections of its own, which end with it.
+    /// Returns a pool with the same configuration but its own connections, which close when it is dropped.
     pub(super) fn apart(&self) -> Self {
         let Inner { peers, depot, folder, runtime, .. } = &*self.inner;
         let (peers, folder, runtime) = (Arc::clone(peers), Arc::clone(folder), runtime.clone());
@@ -170,7 +172,7 @@ impl Relays {
         let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         let cell = {
             let mut relays = self.inner.relays.lock().unwrap_or_else(PoisonError::into_inner);
-            // Workers come and go, under new addresses.
+            // Evict idle proxies, because replacement workers have new addresses.
             relays.retain(|_, opened| now.duration_since(opened.used) < UNUSED);
             let fresh = || Opened { relay: Arc::default(), used: now };
             let opened = relays.entry(address.clone()).or_insert_with(fresh);
@@ -179,15 +181,15 @@ impl Relays {
         };
         let open = || async {
             let opening = self.inner.runtime.spawn(Self::open(Arc::clone(&self.inner), port, address));
-            opening.await.map_err(|e| BallistaError::Internal(format!("opening a relay broke off: {e}")))?
+            opening.await.map_err(|e| BallistaError::Internal(format!("failed to start a shuffle fetch proxy: {e}")))?
         };
         Ok(cell.get_or_try_init(open).await?.client.clone())
     }
 
     async fn open(inner: Arc<Inner>, port: u16, address: String) -> EngineResult<Relay> {
-        let broken = |e: std::io::Error| BallistaError::GrpcConnectionError(format!("relay to {address}: {e}"));
+        let broken = |e: std::io::Error| BallistaError::GrpcConnectionError(format!("shuffle fetch proxy for {address}: {e}"));
         let socket = inner.folder.path().join(SOCKET.fetch_add(1, Ordering::Relaxed).to_string());
-        // A cleaning of temporary files that knows no locks may have taken the folder.
+        // A temporary file cleaner that ignores locks may have removed the directory.
         std::fs::create_dir_all(inner.folder.path()).map_err(broken)?;
         let listener = UnixListener::bind(&socket).map_err(broken)?;
         let link = Link { peers: Arc::clone(&inner.peers), depot: inner.depot.clone(), address, peer: Arc::default() };
@@ -197,7 +199,7 @@ impl Relays {
         let server = tokio::spawn(async move {
             let served = Server::builder().add_service(service).serve_with_incoming(UnixListenerStream::new(listener)).await;
             if let Err(error) = served {
-                tracing::error!(%error, "a relay between workers ended");
+                tracing::error!(%error, "a shuffle fetch proxy stopped");
             }
         });
         let server = AbortOnDropHandle::new(server);
@@ -206,7 +208,7 @@ impl Relays {
     }
 }
 
-/// The folder for sockets below one for temporary files: the system takes no path of more than 107 bytes for a socket.
+/// Returns `/tmp` if the path of the temporary directory is too long for sockets, whose paths are limited to 107 bytes.
 fn folder(temporary: &Path) -> Option<&'static Path> {
     (temporary.as_os_str().len() > LONGEST).then_some(Path::new("/tmp"))
 }
@@ -218,7 +220,7 @@ async fn connect(port: u16, socket: &Path) -> EngineResult<BallistaClient> {
         Ok(endpoint.initial_stream_window_size(8 << 20).initial_connection_window_size(64 << 20).max_frame_size(256 << 10))
     };
     let endpoint = Arc::new(BallistaConfigGrpcEndpoint::new(Arc::new(local)));
-    // A name for the URL alone: the way is the socket.
+    // The host name is only a placeholder for the URL. The connection goes to the socket.
     BallistaClient::try_new("worker", port, MAX_MESSAGE_BYTES, false, Some(endpoint), 2, 200, 0, 0).await
 }
 
@@ -231,14 +233,14 @@ impl BallistaClientPool for Relays {
         _config: &GrpcClientConfig,
         _customize: Option<Arc<BallistaConfigGrpcEndpoint>>,
     ) -> EngineResult<PooledClient> {
-        // A channel connects again by itself: there is nothing to give back or throw away.
+        // A channel reconnects automatically, so a client is never returned to the pool or discarded.
         Ok(PooledClient::new(self.client(host, port, Instant::now()).await?, Box::new(drop)))
     }
 
     async fn evict_idle(&self) {}
 }
 
-/// The service behind the socket for one worker.
+/// Handles the requests on one proxy socket by forwarding them to its worker.
 struct Link {
     peers: Arc<dyn Peers>,
     depot: Depot,
@@ -255,7 +257,9 @@ impl Link {
         }
     }
 
-    /// Brings the copy of what an action asks for here; the status why the worker did not answer if there is none.
+    /// Downloads the replicas of the requested files, and returns a Flight service that serves them.
+    ///
+    /// If the query is not replicated, returns `cause`, the error from the unreachable worker.
     async fn copy(&self, action: &[u8], why: Status) -> Result<BallistaFlightService, Status> {
         let Fetch { job, stage, files } = Fetch::read(action)?;
         for (file, needed) in files {
@@ -264,7 +268,7 @@ impl Link {
                 Ok(false) => return Err(why),
                 Err(sheaf_dataflow::error::DataError::NotFound { .. }) if !needed => {}
                 Err(error) => {
-                    let missing = format!("{}; and the copy of its rows cannot be read: {error}", why.message());
+                    let missing = format!("{}; the replica of its shuffle data cannot be read either: {error}", why.message());
                     return Err(Status::unavailable(missing));
                 }
             }
@@ -273,28 +277,28 @@ impl Link {
     }
 }
 
-/// What an action asks for.
+/// The shuffle files that a Ballista `FetchPartition` action requests.
 pub(super) struct Fetch {
     pub(super) job: String,
     pub(super) stage: usize,
-    /// Files below the stage's folder, and whether there must be one.
+    /// Paths relative to the stage's directory, each with whether the file must exist.
     pub(super) files: Vec<(PathBuf, bool)>,
 }
 
 impl Fetch {
-    /// Reads an encoded action; one that could lead out of the work folder is refused.
+    /// Decodes an action, rejecting one whose paths could escape the work directory.
     pub(super) fn read(action: &[u8]) -> Result<Self, Status> {
-        let refused = |e: String| Status::invalid_argument(format!("not an action of the query engine: {e}"));
+        let refused = |e: String| Status::invalid_argument(format!("invalid shuffle fetch request: {e}"));
         let action = protobuf::Action::decode(action).map_err(|e| refused(e.to_string()))?;
         let action: EngineAction = action.try_into().map_err(|e: BallistaError| refused(e.to_string()))?;
         let EngineAction::FetchPartition { job_id, stage_id, partition_id, file_id, layout, file_kind, .. } = action;
         let job = job_id.as_str().to_owned();
         if job.is_empty() || !job.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_') {
-            return Err(refused("the name of its query is not plain".to_owned()));
+            return Err(refused("the query ID must consist of letters, digits, `-` and `_`".to_owned()));
         }
         let data = match (layout, file_id) {
             (ShuffleLayout::Sort, Some(file)) => PathBuf::from(file.to_string()).join("data.arrow"),
-            (ShuffleLayout::Sort, None) => return Err(refused("it names no file".to_owned())),
+            (ShuffleLayout::Sort, None) => return Err(refused("the file ID is missing".to_owned())),
             (ShuffleLayout::Passthrough, Some(file)) => {
                 PathBuf::from(partition_id.to_string()).join(format!("data-{file}.arrow"))
             }
@@ -309,19 +313,19 @@ impl Fetch {
     }
 }
 
-/// Rows on their way.
+/// A stream of Arrow Flight response messages.
 pub(super) type Rows<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send + 'static>>;
 
-/// Who answers the two calls of the protocol that are used.
+/// A handler for the two Arrow Flight methods that shuffle fetches use.
 #[async_trait]
 pub(super) trait Answers: Send + Sync + 'static {
-    /// Decoded rows.
+    /// Returns shuffle data as record batches (Flight `DoGet`).
     async fn get(&self, ticket: Ticket) -> Result<Rows<FlightData>, Status>;
-    /// Rows as bytes.
+    /// Returns shuffle data as raw bytes (Flight `DoAction`).
     async fn action(&self, action: Action) -> Result<Rows<arrow_flight::Result>, Status>;
 }
 
-/// The protocol around who answers.
+/// Adapts a [`ShuffleFetchHandler`] to the Arrow Flight service. All other Flight methods are unimplemented.
 pub(super) struct Flight<A>(pub(super) A);
 
 #[tonic::async_trait]
@@ -370,7 +374,7 @@ impl<A: Answers> FlightService for Flight<A> {
 }
 
 fn unused() -> Status {
-    Status::unimplemented("workers give rows of query stages and nothing else")
+    Status::unimplemented("this Arrow Flight service only serves shuffle data")
 }
 
 #[async_trait]
@@ -409,7 +413,7 @@ mod tests {
         }
     }
 
-    /// Each worker that had gone kept three files open for ever.
+    /// Regression test: each departed worker used to leak three file descriptors.
     #[tokio::test]
     async fn relays_that_nobody_asks_for_are_closed() {
         let depot = Depot::new(Stores::new(StoreOptions::default()).unwrap(), PathBuf::new());

@@ -28,7 +28,7 @@ pub(super) enum BucketRows {
     Spilled(Vec<SpillSegment>),
 }
 
-/// The rows of a task.
+/// Buffers the rows of a task by bucket, spilling to disk when memory runs out.
 pub(super) struct Runs {
     /// The columns, without the bucket.
     schema: SchemaRef,
@@ -121,7 +121,7 @@ impl Runs {
         self.bytes + self.rows * size_of::<RowPosition>()
     }
 
-    /// Returns the rows in memory by bucket.
+    /// Returns the positions of the rows in memory, grouped by bucket.
     fn place(&self) -> BTreeMap<u32, Vec<RowPosition>> {
         let mut places: BTreeMap<u32, Vec<RowPosition>> = BTreeMap::new();
         for (b, batch) in self.batches.iter().enumerate() {
@@ -171,7 +171,8 @@ mod tests {
 
     use super::*;
 
-    /// Each of them was counted with the bytes of all, and wide rows failed for the lack of memory that they did not need.
+    /// Regression test: each column was charged for the whole shared buffer, so wide rows failed with a spurious
+    /// out-of-memory error.
     #[test]
     fn columns_that_came_in_one_buffer_count_once() {
         let column = |at: u32| (format!("c{at}"), Arc::new(UInt32Array::from(vec![at; 1000])) as ArrayRef);

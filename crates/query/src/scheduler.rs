@@ -1,5 +1,7 @@
-//! The coordinator's part of the query engine: it plans queries into stages, hands tasks to workers that poll, and
-//! knows which workers there are. It hears of a lost worker from the coordinator, never by a timeout of its own.
+//! The Ballista scheduler embedded in the coordinator.
+//!
+//! It splits queries into stages, assigns tasks to the workers that poll, and tracks membership. The coordinator
+//! reports worker losses to it, so Ballista's own timeouts are disabled.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -37,48 +39,48 @@ use sheaf_dataflow::error::DataError;
 use sheaf_dataflow::query::QueryProgress;
 use sheaf_dataflow::stores::Stores;
 
-/// Signals that a worker may lag behind: it polls by itself, too.
+/// Capacity of the broadcast channels. A worker that lags behind still finds its tasks by polling.
 const SIGNALS: usize = 1024;
-/// Tries of one task whose failure may pass.
+/// Maximum number of attempts for a task that fails with transient errors.
 const TRIES: usize = 8;
-/// Tries to cancel one query, a tenth of a second apart.
+/// Maximum number of attempts to cancel a query, 100 ms apart.
 const CANCELS: usize = 600;
-/// Time between two looks at whether a worker that leaves is still needed.
+/// Interval between checks of whether a draining worker is still needed.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Longer than any cluster lives: losses are told, not guessed.
+/// A timeout that never expires in practice, because the coordinator reports worker losses explicitly.
 const NEVER_SECONDS: u64 = 10 * 365 * 86_400;
 
-/// What workers are told at once rather than when they ask.
+/// A notification that is pushed to workers without waiting for their next poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Signal {
-    /// There may be tasks.
+    /// New tasks may be available.
     Work,
-    /// Tasks of this query are to stop.
+    /// The tasks of this query must be canceled.
     Cancel(String),
-    /// This query has ended: its rows can go.
+    /// This query has ended, so its shuffle data can be removed.
     Ended(String),
 }
 
-/// The scheduler; cheap to clone.
+/// Schedules the tasks of distributed queries on workers. Cheap to clone.
 #[derive(Clone)]
 pub struct Scheduler {
     pub(super) server: Server,
     members: Members,
     aside: Arc<Aside>,
     signals: broadcast::Sender<Signal>,
-    /// Counts changes of the members.
+    /// A counter that is incremented on every membership change.
     changes: watch::Sender<u64>,
-    /// Names of workers as they are lost.
+    /// Broadcasts the executor ID of each lost worker.
     losses: broadcast::Sender<String>,
-    /// Stages of queries whose rows have no copies, by the query's name.
+    /// The execution graphs of ad-hoc queries, whose shuffle data is not replicated, by query ID.
     questions: Arc<Mutex<BTreeMap<String, Graph>>>,
 }
 
-/// The stages of a query.
+/// Ballista's execution graph of a query, which holds its stages and tasks.
 type Graph = Arc<RwLock<ExecutionGraphBox>>;
 
 impl Scheduler {
-    /// Starts with no members.
+    /// Starts the scheduler, initially without workers.
     pub async fn start(stores: &Stores) -> Result<Self, DataError> {
         let (signals, _) = broadcast::channel(SIGNALS);
         let told = signals.clone();
@@ -99,7 +101,7 @@ impl Scheduler {
             override_config_producer: Some(Arc::new(config::base)),
             override_session_builder: Some(Arc::clone(&sessions)),
             job_id_generator: Some(Arc::new(Names::new())),
-            // Nobody listens while there is no worker.
+            // Sending fails while there is no worker to receive the signal, which is harmless.
             on_work_available: Some(Arc::new(move |_| drop(told.send(Signal::Work)))),
             ..SchedulerConfig::default()
         };
@@ -117,7 +119,7 @@ impl Scheduler {
         })
     }
 
-    /// What the coordinator serves to workers.
+    /// Returns the gRPC routes that the coordinator serves to workers.
     pub fn routes(&self) -> Routes {
         let gate = Gate { server: self.server.clone(), members: Arc::clone(&self.members), aside: Arc::clone(&self.aside) };
         let service = SchedulerGrpcServer::new(gate)
@@ -126,26 +128,28 @@ impl Scheduler {
         Routes::new(service)
     }
 
-    /// Workers that get no tasks for a while since they could not read a file: the error of each, by its number.
+    /// Returns the workers that are temporarily excluded after a worker-local failure, with the error of each, by
+    /// worker ID.
     pub fn set_aside(&self) -> BTreeMap<u64, String> {
         self.aside.reasons()
     }
 
-    /// Signals from now on.
+    /// Subscribes to future signals.
     pub fn signals(&self) -> broadcast::Receiver<Signal> {
         self.signals.subscribe()
     }
 
-    /// Takes a worker in under a name that no earlier stay had.
+    /// Registers a worker under an executor ID that no earlier session has used.
     pub async fn joined(&self, name: &str, member: Member) {
         self.members.write().await.insert(name.to_owned(), Seat { member, leaving: false });
         self.changes.send_modify(|n| *n += 1);
     }
 
-    /// A worker wants to leave: it gets no more tasks. Resolves when it runs none and no question needs rows that only it
-    /// has; then it may be taken out and nothing is computed again.
+    /// Stops assigning tasks to a worker, and waits until it runs none and no ad-hoc query needs its shuffle data.
+    ///
+    /// The worker can then be removed without any recomputation.
     pub async fn leaving(&self, name: &str) {
-        // Held by polls until their tasks are handed out: none comes after this.
+        // Polls hold this lock while they assign tasks, so the worker gets no task after this point.
         match self.members.write().await.get_mut(name) {
             Some(seat) => seat.leaving = true,
             None => return,
@@ -156,8 +160,10 @@ impl Scheduler {
         }
     }
 
-    /// Whether a worker runs a task, or has rows that a question still reads. Where nobody is left to go on with a
-    /// question, only rows of a finished one count.
+    /// Returns whether the worker runs a task or holds shuffle data that an ad-hoc query still needs.
+    ///
+    /// If all workers are draining, an unfinished query cannot continue anyway, so only the data of finished queries
+    /// counts.
     async fn needs(&self, name: &str) -> bool {
         for running in self.server.state.task_manager.get_running_job_cache().values() {
             let graph = running.execution_graph.read().await;
@@ -180,7 +186,7 @@ impl Scheduler {
         self.questions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a worker out: what it says from now on is not heard, and what it was doing is given to others.
+    /// Removes a worker. Its later polls are rejected, and its running tasks are reassigned.
     pub async fn lost(&self, name: &str) {
         let mut members = self.members.write().await;
         if members.remove(name).is_none() {
@@ -190,31 +196,32 @@ impl Scheduler {
         drop(members);
         let removed = self.server.state.executor_manager.remove_executor(name, Some("it left the cluster".to_owned())).await;
         if let Err(error) = removed {
-            tracing::debug!(%error, worker = name, "a worker that never polled left the query engine");
+            tracing::debug!(%error, worker = name, "a worker left before it had polled for query tasks");
         }
         self.changes.send_modify(|n| *n += 1);
-        // Who asks nothing hears nothing.
+        // Sending fails if there is no subscriber, which is harmless.
         drop(self.losses.send(name.to_owned()));
         drop(self.signals.send(Signal::Work));
     }
 
-    /// Names of workers that are lost from now on.
+    /// Subscribes to the executor IDs of workers that are lost from now on.
     pub(super) fn losses(&self) -> broadcast::Receiver<String> {
         self.losses.subscribe()
     }
 
-    /// The members now, without those that leave.
+    /// Returns the current workers, excluding those that are draining.
     pub async fn members(&self) -> Vec<Member> {
         self.members.read().await.values().filter(|seat| !seat.leaving).map(|seat| seat.member).collect()
     }
 
-    /// Tells of changes among the members.
+    /// Subscribes to membership changes.
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// Marks the tasks that a worker was running as to be run again. Its finished ones keep: who needs what they wrote
-    /// finds the copy, or the query starts over.
+    /// Marks the tasks that a worker was running for retry.
+    ///
+    /// Its finished tasks are not repeated: their output is read from the replica, or the whole query restarts.
     async fn give_back(&self, name: &str) {
         for (job, running) in self.server.state.task_manager.get_running_job_cache().iter() {
             let mut graph = running.execution_graph.write().await;
@@ -224,14 +231,14 @@ impl Scheduler {
             if lost.is_empty() {
                 continue;
             }
-            // Failures that are not counted never end a stage, so these limits are never looked at.
+            // These failures do not count toward the retry limits, so the limits passed here have no effect.
             if let Err(error) = graph.update_task_status(&nobody(name), lost, TRIES, TRIES) {
-                tracing::error!(%error, query = %job, "tasks of a lost worker could not be given to others");
+                tracing::error!(%error, query = %job, "failed to reassign the tasks of a lost worker");
             }
         }
     }
 
-    /// Submits the plan of a question, whose rows are only where they were written, and follows it.
+    /// Submits an ad-hoc query, and tracks it so that draining workers stay while it needs their shuffle data.
     pub(super) async fn ask(&self, context: SessionContext, plan: &SubmitPlan, sight: &Sight) -> Result<Query, DataError> {
         let query = self.submit("question", context, plan, sight).await?;
         if let Some(graph) = &query.graph {
@@ -240,7 +247,7 @@ impl Scheduler {
         Ok(query)
     }
 
-    /// Submits a plan and follows it.
+    /// Submits a plan and returns a handle to the running query.
     pub(super) async fn submit(
         &self,
         name: &str,
@@ -258,8 +265,9 @@ impl Scheduler {
     }
 }
 
-/// Names of queries: what this process drew at its start, and a number. The engine's own generator keeps a thread that
-/// wakes up every millisecond.
+/// Generates query IDs from a random per-process prefix and a counter.
+///
+/// Ballista's default generator is not used because it keeps a thread that wakes up every millisecond.
 struct Names {
     process: [u64; 2],
     next: AtomicU64,
@@ -267,7 +275,7 @@ struct Names {
 
 impl Names {
     fn new() -> Self {
-        // Each has keys of its own that the system draws.
+        // Each `RandomState` has its own keys, which are seeded by the operating system.
         let drawn = || RandomState::new().hash_one(std::process::id());
         Self { process: [drawn(), drawn()], next: AtomicU64::new(0) }
     }
@@ -281,7 +289,7 @@ impl JobIdGenerator for Names {
     }
 }
 
-/// Whether a worker wrote rows for a query, of any of its stages.
+/// Returns whether the worker has completed a task in any stage of the query, and thus holds shuffle data for it.
 fn has_rows(graph: &ExecutionGraphBox, name: &str) -> bool {
     let wrote = |task: &TaskInfo| matches!(&task.task_status, task_status::Status::Successful(done) if done.executor_id == name);
     graph.stages().values().any(|stage| match stage {
@@ -291,11 +299,12 @@ fn has_rows(graph: &ExecutionGraphBox, name: &str) -> bool {
     })
 }
 
-/// Whether all stages of a query are done.
+/// Returns whether all stages of a query have succeeded.
 fn is_computed(graph: &ExecutionGraphBox) -> bool {
     graph.stages().values().all(|stage| matches!(stage, ExecutionStage::Successful(_)))
 }
 
+/// Returns a retryable failure status for a task whose worker was lost. It does not count toward the retry limit.
 fn lost_task(
     job: &JobId,
     task: &ballista_scheduler::state::execution_graph::RunningTaskInfo,
@@ -334,22 +343,24 @@ fn nobody(name: &str) -> ExecutorMetadata {
     }
 }
 
-/// A query under way; dropped, it is cancelled.
+/// A handle to a submitted query. Dropping it cancels the query and removes its shuffle data.
 pub(super) struct Query {
-    /// The engine's name of it.
+    /// Ballista's job ID for the query.
     pub(super) id: JobId,
     statuses: mpsc::Receiver<JobStatus>,
     scheduler: Scheduler,
     graph: Option<Graph>,
     sight: Sight,
-    /// Where the rows of the last stage are, once they are known.
+    /// The locations of the final stage's output, or the error, once the query has ended.
     found: Option<Result<Vec<PartitionLocation>, DataError>>,
     ended: bool,
 }
 
 impl Query {
-    /// Waits for the end, and says where the rows of the last stage are; `progress` is told now and then how far it is. One
-    /// that was broken off can be waited for again.
+    /// Waits for the query to end, calling `progress` periodically, and returns the locations of the final stage's
+    /// output.
+    ///
+    /// This method is cancel safe: it can be called again after its future was dropped.
     pub(super) async fn wait(
         &mut self,
         mut progress: impl FnMut(QueryProgress) + Send,
@@ -374,15 +385,16 @@ impl Query {
             self.progress().await;
                                 }
                                 Some(_) => {}
-                                None => return Err(DataError::internal("query engine", "the scheduler forgot a query")),
+                                None => return Err(DataError::internal("query engine", "the scheduler dropped the query without reporting a result")),
                             },
                             _ = ticks.tick() => progress(self.progress().await),
                         }
         }
     }
 
-    /// Takes hold of the query's stages as soon as it is planned: when it has ended the scheduler lets go of them. A query
-    /// that cannot be planned has none, and says so or falls silent.
+    /// Waits until the query is planned and retains its execution graph, which Ballista drops when the query ends.
+    ///
+    /// If planning fails there is no graph, and the status channel either receives the error or closes.
     async fn find(&mut self) {
         while self.graph.is_none() && self.statuses.is_empty() && !self.statuses.is_closed() {
             let jobs = self.scheduler.server.state.task_manager.get_running_job_cache();
@@ -391,7 +403,7 @@ impl Query {
         }
     }
 
-    /// Whether a worker has rows of it; where its stages are not known it may.
+    /// Returns whether the worker holds shuffle data of this query. Assumes that it does if the graph is unknown.
     pub(super) async fn has_rows_of(&self, name: &str) -> bool {
         match &self.graph {
             Some(graph) => {
@@ -402,7 +414,7 @@ impl Query {
         }
     }
 
-    /// Looks at the stages, for whoever has the sight as well.
+    /// Returns the query's current progress, and publishes its stages to the progress tracker.
     async fn progress(&self) -> QueryProgress {
         let Some(graph) = &self.graph else { return QueryProgress::default() };
         let stages = sight::stages(&*graph.read().await);
@@ -416,7 +428,7 @@ impl Query {
         progress
     }
 
-    /// Rows that the stages before the last one wrote for it; the query must have succeeded.
+    /// Returns the number of rows that were shuffled into the final stage. The query must have succeeded.
     pub(super) async fn exchanged(&self) -> Result<u64, DataError> {
         let missing = || DataError::internal("query engine", "the stages of a finished query are not known");
         let graph = self.graph.as_ref().ok_or_else(missing)?;
@@ -437,13 +449,13 @@ impl Drop for Query {
         let (id, scheduler, ended) = (self.id.clone(), self.scheduler.clone(), self.ended);
         self.sight.lock().stop();
         scheduler.questions().remove(id.as_str());
-        // Workers that are not there hear nothing, and have nothing.
+        // Sending fails if there is no worker, in which case there is nothing to cancel.
         drop(scheduler.signals.send(Signal::Cancel(id.to_string())));
         tokio::spawn(async move {
-            // One that is still being planned cannot be cancelled yet: it is asked again until it has ended.
+            // A query that is still being planned cannot be canceled yet, so retry until it has ended.
             for _ in 0..if ended { 0 } else { CANCELS } {
                 if let Err(error) = scheduler.server.cancel_job(id.clone()).await {
-                    tracing::warn!(%error, query = %id, "a query could not be cancelled");
+                    tracing::warn!(%error, query = %id, "failed to cancel a query");
                     break;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;

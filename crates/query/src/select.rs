@@ -1,5 +1,7 @@
-//! A question to rows: planned as a cluster's, run by the workers, and read from them as it is asked for. A question that
-//! loses a worker before its answer is there starts over.
+//! Ad-hoc query execution: plans a query, runs it on the workers, and streams the result from them on demand.
+//!
+//! Shuffle data is not replicated, so a query restarts if a worker that holds some of it is lost before the query
+//! finishes.
 
 use std::sync::Arc;
 
@@ -25,12 +27,14 @@ use sheaf_dataflow::query::JOB_PATH;
 use sheaf_dataflow::query::asked::Asked;
 use sheaf_dataflow::query::{QueryProgress, QueryRequest, QueryRows, Rows, RunQueries};
 
-/// Starts of one question.
+/// Maximum number of attempts for one query.
 const STARTS: usize = 10;
-/// Bytes of an answer that is read at once.
+/// Maximum size in bytes of a result that is fetched eagerly instead of streamed.
 const SMALL_BYTES: u64 = 4 << 20;
-/// Partitions of such an answer that are read at the same time. Of others one waits, open, behind the one that is read: each
-/// takes half of a connection's window.
+/// Number of partitions of a small result that are fetched concurrently.
+///
+/// For a large result, only one more partition is open behind the one being read, because each takes half of the
+/// connection's flow-control window.
 const AHEAD: usize = 4;
 
 #[async_trait]
@@ -44,7 +48,7 @@ impl RunQueries for Queries {
                 Err(error) => mode = self.retry_mode(mode, error).await?,
             }
         }
-        Err(DataError::internal("query", format!("workers were lost in each of {STARTS} tries")))
+        Err(DataError::internal("query", format!("workers were lost during each of {STARTS} attempts")))
     }
 
     async fn explain(&self, request: QueryRequest) -> Result<String, DataError> {
@@ -54,6 +58,7 @@ impl RunQueries for Queries {
 }
 
 impl Queries {
+    /// Plans the query, increasing the number of shuffle partitions until it suits the estimated data size.
     async fn plan(
         &self,
         request: &QueryRequest,
@@ -75,7 +80,7 @@ impl Queries {
         }
     }
 
-    /// One try; nothing if rows were lost with their worker.
+    /// Runs the query once. Returns `None` if shuffle data was lost with a worker.
     async fn attempt(
         &self,
         request: &QueryRequest,
@@ -91,16 +96,18 @@ impl Queries {
         let batches = self.read(locations).await?;
         let wanted = Arc::clone(&schema);
         let rows: Rows = Box::pin(batches.map(move |batch| {
-            // The query and what it holds on workers lives as long as its rows are read.
+            // Keep the query, and thus its data on the workers, alive while the result is being read.
             let _held = &query;
             RecordBatch::try_new(Arc::clone(&wanted), batch?.columns().to_vec())
-                .map_err(|e| DataError::internal("rows of an answer", e))
+                .map_err(|e| DataError::internal("query result", e))
         }));
         Ok(Some(QueryRows { schema, rows, warnings }))
     }
 
-    /// The rows of an answer in their order. A small one is read at once. A large one comes as fast as its asker reads, who may
-    /// take a break: what lies unread fills the window of a connection, so it has connections of its own.
+    /// Returns the rows of a result in order.
+    ///
+    /// A small result is fetched eagerly. A large one is streamed at the client's pace. It gets its own connections,
+    /// because unread data fills a connection's flow-control window when the client pauses.
     async fn read(&self, locations: Vec<PartitionLocation>) -> Result<Rows, DataError> {
         let bytes = locations.iter().map(|l| l.partition_stats.num_bytes().unwrap_or(u64::MAX)).fold(0, u64::saturating_add);
         let small = bytes <= SMALL_BYTES;
@@ -117,7 +124,9 @@ impl Queries {
     }
 }
 
-/// Waits for the end of a query; nothing if rows of it were lost before. What a lost worker was only running is run again.
+/// Waits for a query to end. Returns `None` if a worker that holds its shuffle data is lost first.
+///
+/// Tasks that were still running on a lost worker are retried without restarting the query.
 async fn finish(
     query: &mut Query,
     losses: &mut broadcast::Receiver<String>,
@@ -130,20 +139,20 @@ async fn finish(
         };
         match lost {
             Ok(worker) if !query.has_rows_of(&worker).await => {}
-            // Nobody knows who else was lost.
+            // An error means that notifications were missed, so assume that data was lost.
             Ok(_) | Err(_) => return Ok(None),
         }
     }
 }
 
-/// By partition, and by task where several wrote one.
+/// Sorts result locations by partition, then by the task that wrote them.
 fn in_order(mut locations: Vec<PartitionLocation>) -> Vec<PartitionLocation> {
     locations.sort_by_key(|location| (location.partition_id.partition_id, location.map_partition_id));
     locations
 }
 
 async fn fetch(relays: Relays, location: PartitionLocation) -> Result<Rows, DataError> {
-    let lost = |e: String| DataError::input("query", format!("rows of the answer were lost with their worker; ask again ({e})"));
+    let lost = |e: String| DataError::input("query", format!("part of the query result was lost with its worker; run the query again ({e})"));
     let executor = &location.executor_meta;
     let client = relays.acquire(&executor.host, executor.port, &GrpcClientConfig::default(), None).await;
     let mut client = client.map_err(|e| lost(e.to_string()))?;
@@ -151,7 +160,7 @@ async fn fetch(relays: Relays, location: PartitionLocation) -> Result<Rows, Data
     let rows: Result<SendableRecordBatchStream, _> =
         client.fetch_partition(&executor.id, &location.partition_id, location.file_id, layout, false).await;
     Ok(Box::pin(rows.map_err(|e| lost(e.to_string()))?.map(move |batch| {
-        // The connection lasts until its rows are read.
+        // Keep the connection open until all rows have been read.
         let _held = &relays;
         batch.map_err(|e| failure(&e.to_string()))
     })))

@@ -1,5 +1,7 @@
-//! What a worker serves to others: rows that it wrote for later stages. One that leaves turns to the copies whoever can
-//! read them there, and lets those finish who are reading.
+//! Shuffle server: serves this worker's shuffle files to other workers over Arrow Flight.
+//!
+//! A draining worker rejects new requests for replicated data, so that readers use the object store instead, and waits
+//! for transfers in progress to finish.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use tonic::{Request, Status};
 use super::depot::Depot;
 use super::relay::{Answers, Fetch, Rows};
 
-/// Rows of this worker's stages.
+/// Serves the shuffle files in this worker's work directory.
 #[derive(Clone)]
 pub(super) struct Serving {
     service: BallistaFlightService,
@@ -25,7 +27,7 @@ pub(super) struct Serving {
     counter: Counter,
 }
 
-/// Who reads from this worker; cheap to clone.
+/// Counts the active readers of this worker's shuffle data. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Counter {
     leaving: Arc<AtomicBool>,
@@ -33,14 +35,14 @@ pub(super) struct Counter {
 }
 
 impl Counter {
-    /// Turns away who can read a copy, and waits until nobody reads here.
+    /// Starts rejecting readers that can use a replica, and waits until no reader is left.
     pub(super) async fn settle(&self) {
         self.leaving.store(true, Ordering::SeqCst);
-        // The sender lives as long as this: the wait has no other end.
+        // `self` owns the sender, so the wait cannot fail.
         drop(self.readers.subscribe().wait_for(|readers| *readers == 0).await);
     }
 
-    /// Serves everybody again.
+    /// Accepts all readers again.
     pub(super) fn open(&self) {
         self.leaving.store(false, Ordering::SeqCst);
     }
@@ -51,7 +53,7 @@ impl Counter {
     }
 }
 
-/// Somebody who reads, until dropped.
+/// Counts as one active reader until it is dropped.
 struct Reader(Arc<watch::Sender<usize>>);
 
 impl Drop for Reader {
@@ -61,17 +63,19 @@ impl Drop for Reader {
 }
 
 impl Serving {
-    /// Serves what lies in a work folder; the depot knows which queries have copies.
+    /// Creates a server for the work directory `work`. `replicas` knows which queries are replicated.
     pub(super) fn new(work: String, depot: Depot, counter: Counter) -> Self {
         Self { service: BallistaFlightService::new(work), depot, counter }
     }
 
-    /// Takes note of a reader. It is counted before the look, so that one who is let in is waited for.
+    /// Registers a reader, or rejects it if the worker is draining and the data is replicated.
+    ///
+    /// The reader is counted before the check, so that a concurrent drain always waits for an admitted reader.
     fn admit(&self, action: &[u8]) -> Result<Reader, Status> {
         let reader = self.counter.reader();
         let Fetch { job, .. } = Fetch::read(action)?;
         match self.counter.leaving.load(Ordering::SeqCst) && self.depot.has(&job) {
-            true => Err(Status::unavailable("this worker leaves the cluster; the copy has the same rows")),
+            true => Err(Status::unavailable("this worker is draining; read the shuffle data from its replica")),
             false => Ok(reader),
         }
     }
@@ -90,7 +94,7 @@ impl Answers for Serving {
     }
 }
 
-/// Rows on their way to a reader.
+/// A response stream that counts as an active reader until it is dropped.
 struct Counted<S> {
     rows: S,
     _reader: Reader,
@@ -120,6 +124,6 @@ mod tests {
             assert!(!settled.is_finished());
             drop(reader);
         }
-        tokio::time::timeout(std::time::Duration::from_secs(10), &mut settled).await.expect("nobody reads").expect("no panic");
+        tokio::time::timeout(std::time::Duration::from_secs(10), &mut settled).await.expect("no reader is left").expect("no panic");
     }
 }

@@ -1,6 +1,10 @@
-//! The scheduler has the last word on a join whose built side every task was to have whole: unless it can tell that this side is small,
-//! it exchanges both sides, and plans nothing above anew. A sort that counted on one partition then reads the first of several. So a plan
-//! that counts on what the scheduler would take away is made again with joins that sort, which it leaves alone.
+//! Falls back to sort-merge joins when Ballista could invalidate a broadcast join.
+//!
+//! Ballista 55 converts a broadcast join to a shuffle join unless it knows that the build side is small. It does not
+//! replan the operators above the join. A sort that expects one input partition then reads only the first of several
+//! and loses rows.
+//!
+//! This rule detects such plans and replans them with sort-merge joins, which Ballista does not rewrite.
 
 use std::sync::Arc;
 
@@ -24,10 +28,10 @@ use super::joins::probe_decides;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// Most bytes that the scheduler takes a value to have.
+/// The largest size in bytes that Ballista's scheduler assumes for one value.
 const VALUE_BYTES: usize = 32;
 
-/// All rules, and all once more if need be.
+/// Runs all wrapped rules, and runs them again without hash joins if Ballista could invalidate the result.
 #[derive(Debug)]
 pub(super) struct Settled(pub(super) Rules);
 
@@ -35,9 +39,11 @@ impl PhysicalOptimizerRule for Settled {
     fn optimize(&self, plan: Plan, config: &ConfigOptions) -> Result<Plan> {
         let with = |config: &ConfigOptions| self.0.iter().try_fold(Arc::clone(&plan), |plan, rule| rule.optimize(plan, config));
         let planned = apart(limited(with(config)?, false)?)?;
+        // Keep this plan unless it relies on properties that Ballista may invalidate.
         if !loses_order(&planned, true) && !planned.exists(|node| Ok(loses_places(node, config) || loses_constants(node)?))? {
             return Ok(planned);
         }
+        // A build-side limit of zero turns hash joins into sort-merge joins.
         let mut sorting = config.clone();
         if let Some(settings) = sorting.extensions.get_mut::<QuerySettings>() {
             settings.build_bytes = 0;
@@ -54,8 +60,10 @@ impl PhysicalOptimizerRule for Settled {
     }
 }
 
-/// States the limit and the order of each merge that keeps the first rows below an exchange. The scheduler plans such a stage `again`, and
-/// takes away a merge whose order nobody asks for, with its limit.
+/// Makes the limit and order of each top-k merge below a shuffle explicit.
+///
+/// Ballista's scheduler re-optimizes such a stage. It removes a merge whose order no operator requires, and the merge's
+/// limit with it.
 fn limited(node: Plan, again: bool) -> Result<Plan> {
     let below = again || node.is::<RepartitionExec>() || node.is::<CoalescePartitionsExec>();
     let node = node.map_children(|input| limited(input, below).map(Transformed::yes))?.data;
@@ -64,8 +72,9 @@ fn limited(node: Plan, again: bool) -> Result<Plan> {
     Ok(Arc::new(GlobalLimitExec::new(Arc::new(WholeExec::new(node, Some(order))), 0, Some(rows))))
 }
 
-/// Gives a stage of its own to each branch of a union that joins without keys in one partition. The sides of such a join may change
-/// places later, too, and every task of the union would then run the branch.
+/// Puts a union branch in its own stage if it has one partition and contains a cross join or nested loop join.
+///
+/// Ballista may later swap the sides of such a join, after which every task of the union would run the branch.
 fn apart(plan: Plan) -> Result<Plan> {
     let branch = |branch: Plan| {
         let swaps = branch.output_partitioning().partition_count() == 1
@@ -75,18 +84,23 @@ fn apart(plan: Plan) -> Result<Plan> {
     Ok(plan.transform_up(|node| if node.is::<UnionExec>() { node.map_children(branch) } else { Ok(Transformed::no(node)) })?.data)
 }
 
+/// Returns the join if it broadcasts its build side and is not null-aware.
 fn collecting(node: &Plan) -> Option<&HashJoinExec> {
     node.downcast_ref::<HashJoinExec>().filter(|join| *join.partition_mode() == PartitionMode::CollectLeft && !join.null_aware)
 }
 
-/// Whether an order that is `needed`, here or below, comes through a hash join: its sides may change places once their sizes are known.
+/// Returns whether a required ordering passes through a hash join, whose sides Ballista may swap once their sizes are
+/// known.
+///
+/// `needed` is whether the parent relies on this node's output order.
 fn loses_order(node: &Plan, needed: bool) -> bool {
     let passes = needed && node.output_ordering().is_some() && !node.is::<SortExec>();
     let mut inputs = node.children().into_iter().zip(node.required_input_ordering());
     (passes && node.is::<HashJoinExec>()) || inputs.any(|(input, order)| loses_order(input, passes || order.is_some()))
 }
 
-/// Whether it is a join that may be exchanged after all, and whose rows are said to lie in certain partitions.
+/// Returns whether `node` is a broadcast join that Ballista may convert to a shuffle join, although it advertises a
+/// specific output partitioning.
 fn loses_places(node: &Plan, config: &ConfigOptions) -> bool {
     let Some(join) = collecting(node) else { return false };
     let parts = node.output_partitioning();
@@ -96,14 +110,17 @@ fn loses_places(node: &Plan, config: &ConfigOptions) -> bool {
     is_placed && !(probe_decides(join) && is_small())
 }
 
-/// Whether it is a window that may lack a sort for what is constant in such a join: no stage knows that of rows from another.
+/// Returns whether `node` is a window above a broadcast join with constant columns.
+///
+/// The planner may have omitted the window's sort on those columns, but a stage does not know that columns from another
+/// stage are constant.
 fn loses_constants(node: &Plan) -> Result<bool> {
     let has_constants = |node: &Plan| !node.equivalence_properties().constants().is_empty();
     let is_window = node.is::<WindowAggExec>() || node.is::<BoundedWindowAggExec>();
     Ok(is_window && node.exists(|below| Ok(collecting(below).is_some() && has_constants(below)))?)
 }
 
-/// No less than the scheduler's guess of a side's bytes; `None` where it has none.
+/// Returns an upper bound on the Ballista scheduler's size estimate for a join side, or `None` if it has no estimate.
 fn bytes(side: &Plan) -> Option<usize> {
     let known = StatisticsContext::new().compute(side.as_ref(), &StatisticsArgs::new()).ok()?;
     let [bytes, rows] = [&known.total_byte_size, &known.num_rows].map(|n| n.get_value().copied().filter(|n| *n > 0));

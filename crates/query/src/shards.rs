@@ -1,7 +1,8 @@
-//! The shard writer: an operator that takes rows with their buckets, and writes each bucket as Parquet files in canonical order.
+//! The shard writer: an operator that takes rows with their buckets, and writes each bucket as Parquet files in
+//! canonical order.
 //!
-//! A bucket is committed by its note, which is written after its files. File names contain a hash of the content, so a repeated
-//! or abandoned attempt cannot change a committed bucket.
+//! A bucket is committed by its commit marker, which is written after its files. File names contain a hash of the
+//! content, so a repeated or abandoned attempt cannot change a committed bucket.
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,25 +28,26 @@ use super::external_sort::{ExternalSort, MAX_SORT_BYTES, RunMerger};
 use super::notes::{BucketFile, Note, Notes};
 use super::runs::{BucketRows, Runs};
 
-/// The size in bytes from which a bucket continues in another file, however much memory there is.
+/// The size in bytes at which a bucket continues in a new file, regardless of the available memory.
 const MAX_FILE_BYTES: usize = 256 << 20;
 
-/// What the writer needs to know beside the rows.
+/// The configuration of the shard writer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Writing {
-    /// Folder of the job's prepared rows.
+    /// The store directory for the job's prepared rows.
     pub(super) area: String,
-    /// What says where rows stand.
+    /// The columns that determine the canonical order of rows.
     pub(super) by: Placing,
-    /// Rows of a shard.
+    /// Number of rows per shard.
     pub(super) shard_rows: u32,
-    /// One bucket has all rows, in the place of buckets of so many bits.
+    /// Set for single-task execution, where one bucket holds all rows. The value is the number of bucket bits that a
+    /// distributed run would use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) whole: Option<u32>,
 }
 
-/// Writes buckets; gives one row for each that it wrote.
+/// An operator that writes buckets, and outputs one row for each bucket that it wrote.
 #[derive(Debug)]
 pub(super) struct ShardsExec {
     input: Arc<dyn ExecutionPlan>,
@@ -73,7 +75,7 @@ impl ShardsExec {
     }
 }
 
-/// Bucket and rows.
+/// Returns the output schema: the bucket number and its row count.
 fn written_schema() -> SchemaRef {
     Arc::new(Schema::new(vec![Field::new("bucket", DataType::UInt32, false), Field::new("rows", DataType::UInt64, false)]))
 }
@@ -95,7 +97,7 @@ impl ExecutionPlan for ShardsExec {
         let input = self.input.execute(partition, Arc::clone(&context))?;
         let stores = context.session_config().get_extension::<Stores>();
         let stores =
-            stores.ok_or_else(|| DataFusionError::Internal("this process has no stores to write shards to".to_owned()))?;
+            stores.ok_or_else(|| DataFusionError::Internal("no object stores are configured in this process to write shards to".to_owned()))?;
         let memory = MemoryConsumer::new(format!("shards[{partition}]")).with_can_spill(true).register(context.memory_pool());
         let writer = Writer { stores: Stores::clone(&stores), writing: self.writing.clone(), memory, context };
         let written = futures::stream::once(writer.write(input));
@@ -103,7 +105,7 @@ impl ExecutionPlan for ShardsExec {
     }
 }
 
-/// One partition being written.
+/// Writes the buckets of one partition.
 struct Writer {
     stores: Stores,
     writing: Writing,
@@ -142,17 +144,18 @@ impl Writer {
     }
 }
 
-/// Sorts, encodes and stores a bucket, and returns the note that commits it.
+/// Sorts, encodes and stores a bucket, and returns the marker that commits it.
 async fn write_bucket(stores: &Stores, writing: &Writing, sort: &ExternalSort, bucket: u32, rows: BucketRows) -> Result<Note> {
     let (count, mut sorted, mut merger) = match rows {
         BucketRows::InMemory(batch) => (batch.num_rows(), Some(SortedRows::sort(batch, &writing.by).map_err(external)?), None),
-        // A query that was taken for small is faster on all workers than with an external sort in one task.
+        // If a query was wrongly estimated to be small, the distributed plan is faster than an external sort in one
+        // task.
         BucketRows::Spilled(_) if writing.whole.is_some() => {
-            return Err(DataFusionError::ResourcesExhausted("the result does not fit the memory of one task".to_owned()));
+            return Err(DataFusionError::ResourcesExhausted("the result does not fit in the memory of one task".to_owned()));
         }
         BucketRows::Spilled(segments) => {
             let count: usize = segments.iter().map(|segment| segment.rows).sum();
-            tracing::info!(bucket, rows = count, "a bucket does not fit the memory of its task; it is sorted on disk");
+            tracing::info!(bucket, rows = count, "a bucket does not fit in its task's memory; sorting it on disk");
             let mut merger = sort.sort(&segments).await?;
             (count, merger.next_rows()?, Some(merger))
         }

@@ -1,5 +1,6 @@
-//! What can be seen of a query from outside: its stages, their tasks, and how evenly rows and time fall on those. It decides
-//! nothing.
+//! Query progress tracking: the stages of a query, their tasks, and the skew of rows and time across tasks.
+//!
+//! This information is only displayed and does not affect execution.
 
 pub(crate) mod graph;
 mod words;
@@ -9,71 +10,71 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub(crate) use graph::stages;
 
-/// A window on one query, through all its starts; cheap to clone.
+/// A shared handle to the progress of one query, across all of its attempts. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Sight(Arc<Mutex<Seen>>);
 
-/// A query at one moment.
+/// The progress of a query at one point in time.
 #[derive(Debug, Clone, Default)]
 pub struct Seen {
-    /// There is no worker to plan it for.
+    /// Whether the query is waiting for a worker before it can be planned.
     pub waits_for_worker: bool,
-    /// Stages of its latest start, each after those that it reads.
+    /// The stages of the latest attempt. Each comes after the stages that it reads from.
     pub stages: Vec<StageView>,
 }
 
-/// One stage.
+/// The progress and statistics of one query stage.
 #[derive(Debug, Clone, Default)]
 pub struct StageView {
-    /// Its number, from 1.
+    /// The stage number, starting at 1.
     pub stage: u32,
-    /// What it does, for people.
+    /// A short description of the stage's operations.
     pub does: String,
-    /// Where it stands.
+    /// The state of the stage.
     pub state: StageState,
-    /// Its tasks; 0 while it waits.
+    /// Number of tasks, or 0 while the stage is waiting.
     pub tasks: u32,
-    /// Tasks that are done.
+    /// Number of finished tasks.
     pub tasks_done: u32,
-    /// The member that has it, for each task that runs.
+    /// The executor ID of each running task.
     pub running: Vec<String>,
-    /// Rows that finished tasks gave.
+    /// Total number of rows that the finished tasks produced.
     pub rows: u64,
-    /// Time of the finished tasks together.
+    /// Total run time of the finished tasks, in milliseconds.
     pub busy_ms: u64,
-    /// Rows of a finished task.
+    /// The distribution of rows over the finished tasks.
     pub task_rows: Option<Spread>,
-    /// Time of a task; one that runs counts once it has outlasted all finished ones.
+    /// The distribution of task run times. A running task is included once it has outlasted all finished ones.
     pub task_ms: Option<Spread>,
 }
 
-/// Where a stage stands.
+/// The state of a query stage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum StageState {
-    /// Earlier stages are not done.
+    /// Its input stages have not finished.
     #[default]
     Waiting,
-    /// Its tasks can be worked on.
+    /// Its tasks are running or ready to run.
     Running,
     /// All its tasks are done.
     Done,
-    /// The query ended before it did.
+    /// The query ended before the stage finished.
     Stopped,
 }
 
-/// How a figure falls on the tasks of a stage.
+/// The minimum, median and maximum of a metric over the tasks of a stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Spread {
-    /// The least.
+    /// The minimum.
     pub min: u64,
-    /// The middle one; of two the lower, so that one heavy task of two shows.
+    /// The median. For an even count it is the lower middle value, so that skew between two tasks is visible.
     pub median: u64,
-    /// The most.
+    /// The maximum.
     pub max: u64,
 }
 
 impl Sight {
-    /// The query as it was last looked at, a fifth of a second ago at most.
+    /// Returns the latest snapshot, which is refreshed every 200 ms while the query runs.
     pub fn seen(&self) -> Seen {
         self.lock().clone()
     }
@@ -84,20 +85,20 @@ impl Sight {
 }
 
 impl Seen {
-    /// Tasks that can be worked on and are not done.
+    /// Returns the number of unfinished tasks in running stages.
     pub fn open_tasks(&self) -> u64 {
         let running = self.stages.iter().filter(|stage| stage.state == StageState::Running);
         running.map(|stage| u64::from(stage.tasks.saturating_sub(stage.tasks_done))).sum()
     }
 
-    /// Its one task has written so many rows as shards. The engine counts only those that are exchanged.
+    /// Records the rows that a single-task query wrote as shards. Ballista counts only shuffled rows.
     pub(crate) fn written_alone(&mut self, rows: u64) {
         if let [stage] = &mut self.stages[..] {
             (stage.rows, stage.task_rows) = (rows, Spread::of(vec![rows]));
         }
     }
 
-    /// Nothing of it runs any more.
+    /// Marks all unfinished stages as stopped.
     pub(crate) fn stop(&mut self) {
         for stage in self.stages.iter_mut().filter(|stage| stage.state != StageState::Done) {
             stage.state = StageState::Stopped;
@@ -107,7 +108,7 @@ impl Seen {
 }
 
 impl StageState {
-    /// Its name for people and programs.
+    /// Returns the name of the state, as used in text and JSON output.
     pub fn name(self) -> &'static str {
         match self {
             Self::Waiting => "waiting",
@@ -131,13 +132,13 @@ impl fmt::Display for Spread {
     }
 }
 
-/// As a line of a log.
+/// Formats the stage as one log line.
 impl fmt::Display for StageView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { stage, does, tasks, tasks_done, rows, .. } = self;
         write!(f, "query stage {stage} {} ({does}): {tasks_done} of {tasks} tasks, {rows} rows", self.state.name())?;
         match (self.task_rows, self.task_ms) {
-            (Some(rows), Some(ms)) => write!(f, "; min/median/max of a task {rows} rows, {ms} ms"),
+            (Some(rows), Some(ms)) => write!(f, "; per task (min/median/max): {rows} rows, {ms} ms"),
             _ => Ok(()),
         }
     }

@@ -1,5 +1,7 @@
-//! What an executor does with a task beside running it: it can be cancelled while it runs, a lost neighbour's rows are
-//! waited for rather than reported, and what it wrote for later stages is copied to where it outlives this process.
+//! Task execution on a worker: wraps Ballista's execution engine with cancellation, retries and shuffle replication.
+//!
+//! A running task can be canceled. A failed shuffle fetch causes a retry of the task instead of a stage rollback. For a
+//! job's query, the task's output is replicated to the object store before it counts as done.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -31,11 +33,10 @@ use super::polite::polite;
 use super::relay::Relays;
 use super::task_memory::TaskMemory;
 
-/// Pause before a task is given back because rows of another worker could not be read: whoever watches the workers
-/// needs some time to see that one is gone.
+/// Delay before a transient failure is reported for retry. It gives the coordinator time to detect a lost worker.
 const PATIENCE: Duration = Duration::from_millis(700);
 
-/// Queries that this process works on, and how to stop them.
+/// The cancellation tokens of the queries that this process works on, by query ID.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Running {
     tokens: Arc<Mutex<HashMap<String, CancellationToken>>>,
@@ -47,24 +48,24 @@ impl Running {
         tokens.entry(job.to_owned()).or_default().clone()
     }
 
-    /// Stops all tasks of a query, and those that are still to come.
+    /// Cancels all tasks of a query, including those that start later.
     pub(super) fn cancel(&self, job: &str) {
         self.token(job).cancel();
     }
 
-    /// Stops everything and forgets it.
+    /// Cancels all queries and drops their tokens.
     pub(super) fn cancel_all(&self) {
         let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
         tokens.drain().for_each(|(_, token)| token.cancel());
     }
 
-    /// Forgets a query that has ended.
+    /// Drops the token of a query that has ended.
     pub(super) fn forget(&self, job: &str) {
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner).remove(job);
     }
 }
 
-/// The engine's own way to run tasks, wrapped.
+/// Wraps Ballista's default execution engine.
 pub(super) struct Engine {
     inner: DefaultExecutionEngine,
     running: Running,
@@ -76,7 +77,7 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    /// `wake` makes the worker say at once what has ended.
+    /// Creates the engine. `wake` is notified when a task ends, so that the worker reports it immediately.
     pub(super) fn new(
         relays: Relays,
         running: Running,
@@ -119,7 +120,7 @@ impl ExecutionEngine for Engine {
     }
 }
 
-/// One task.
+/// Executes one task of a query stage.
 struct Stage {
     inner: Arc<dyn QueryStageExecutor>,
     token: CancellationToken,
@@ -128,12 +129,12 @@ struct Stage {
     depot: Option<Depot>,
     job: String,
     stage_id: usize,
-    /// Where the task's stage writes on this machine.
+    /// The local directory to which the task's stage writes.
     folder: PathBuf,
 }
 
-/// The loop that polls for tasks also reports their ends, and sleeps a second where nobody wakes it. It lets go of a task once
-/// the report lies ready.
+/// Wakes Ballista's poll loop, which reports finished tasks but otherwise sleeps for a second. Ballista drops a task
+/// once its status is ready to be reported.
 impl Drop for Stage {
     fn drop(&mut self) {
         self.wake.notify_one();
@@ -177,8 +178,8 @@ impl QueryStageExecutor for Stage {
         Ok(written)
     }
 
-    /// None: nobody reads them, and the scheduler drops the end of a task whose plan has another number of operators than its
-    /// siblings', as those of a UNION have.
+    /// Returns no metrics. Sheaf does not use them, and Ballista's scheduler discards the status of a task whose plan
+    /// has a different number of operators than its siblings', as happens with a UNION.
     fn collect_plan_metrics(&self) -> Vec<MetricsSet> {
         Vec::new()
     }
@@ -197,8 +198,10 @@ impl QueryStageExecutor for Stage {
 }
 
 impl Stage {
-    /// What goes away by itself becomes an error that the scheduler tries again after. It never hears that rows could
-    /// not be fetched: it would roll the stage back, and release 55.0.0 then returns rows of the first attempt twice.
+    /// Converts worker-local and transient errors into I/O errors, which Ballista's scheduler retries.
+    ///
+    /// A fetch failure is never reported as such. The scheduler would roll the stage back, and Ballista 55.0.0 then
+    /// returns the rows of the first attempt twice.
     async fn sorted(&self, error: DataFusionError) -> DataFusionError {
         if is_own(&error) {
             return DataFusionError::IoError(std::io::Error::other(format!("{ELSEWHERE}{}", error.strip_backtrace())));
@@ -211,7 +214,7 @@ impl Stage {
     }
 }
 
-/// Whether another worker may be able to do the task: a file is not there for this one, or not allowed.
+/// Returns whether the error may be local to this worker, such as a file that is missing or not allowed here.
 fn is_own(error: &DataFusionError) -> bool {
     let own =
         |e: &(dyn std::error::Error + 'static)| match (e.downcast_ref::<DataError>(), e.downcast_ref::<object_store::Error>()) {
@@ -220,11 +223,11 @@ fn is_own(error: &DataFusionError) -> bool {
             _ => false,
         };
     std::iter::successors(Some(error as &(dyn std::error::Error + 'static)), |e| e.source()).any(own)
-        // The reader of Parquet footers hands errors on as text.
+        // The Parquet footer reader reports errors as strings.
         || ["outside the allowed folders", CHANGED].iter().any(|known| error.to_string().contains(known))
 }
 
-/// Whether the same task may work later.
+/// Returns whether the error is transient, so that a retry may succeed.
 fn passes(error: &DataFusionError) -> bool {
     std::iter::successors(Some(error as &(dyn std::error::Error + 'static)), |e| e.source()).any(|e| {
         let fetch = |e: &BallistaError| {
@@ -243,15 +246,17 @@ fn passes(error: &DataFusionError) -> bool {
     }) || [FETCH, BROKEN_OFF].iter().any(|known| error.to_string().contains(known))
 }
 
-/// What rows of another worker that could not be fetched are called, where an error is known by its words alone.
+/// Identifies a failed shuffle fetch in an error that is only available as a string.
 const FETCH: &str = "FetchFailed";
-/// Rows whose connection broke while they came: Arrow knows of the status by its words, and calls it a fault of the rows.
+/// Identifies a connection that broke during a transfer. Arrow converts the gRPC status to a string and reports it as
+/// an IPC error.
 const BROKEN_OFF: &str = "Ipc error: code: '";
 
 fn external(error: BallistaError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
+/// Converts a replication error, using an I/O error if Ballista should retry the task.
 fn again(error: DataError) -> DataFusionError {
     match error.retryable() {
         true => DataFusionError::IoError(std::io::Error::other(error)),
@@ -259,7 +264,7 @@ fn again(error: DataError) -> DataFusionError {
     }
 }
 
-/// Files that hold what a task wrote, below its stage's folder.
+/// Returns the data and index files that a task wrote under its stage's directory.
 fn files(folder: &Path, written: &[ShuffleWritePartition]) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for partition in written {

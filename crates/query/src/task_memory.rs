@@ -13,13 +13,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::Member;
 use super::bucket::external;
 
-/// Memory that queries may take, held while any task runs.
+/// The source of a worker's query memory, which is reserved while any task runs.
 pub trait QueryMemory: Send + Sync {
-    /// Takes hold of as much as there is for queries: bytes, and what gives them back when dropped.
+    /// Reserves all memory that is available for queries. Returns its size in bytes and a guard that releases it when
+    /// dropped.
     fn hold(&self) -> (u64, Box<dyn Send + Sync>);
 }
 
-/// Queries may take one part in this many of a worker's memory budget.
+/// Queries may use a worker's memory budget divided by this number.
 const QUERY_SHARE: u64 = 2;
 /// The least memory with which a task runs next to others. Each task also holds decoded row groups and shuffle blocks that its
 /// memory pool does not count.

@@ -1,5 +1,7 @@
-//! Whether a plan arrives at workers as it was planned. What the format of plans has no field for is dropped without a word,
-//! and the rows are wrong: so each stage is read back before it is sent, and compared with what it was made of.
+//! Round-trip check for serialized plans.
+//!
+//! DataFusion's protobuf format silently drops properties for which it has no field, which would produce wrong results.
+//! Each stage is therefore decoded again before it is sent, and compared with the original plan.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -20,13 +22,13 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, displaya
 use sheaf_dataflow::functions::kept::Kept;
 use sheaf_dataflow::physical::WholeExec;
 
-/// An error that names the operator of which something would be lost on the way.
+/// Compares a plan with its decoded copy. Returns an error that names the operator and the property if they differ.
 pub(super) fn same(planned: &Arc<dyn ExecutionPlan>, came: &Arc<dyn ExecutionPlan>) -> Result<()> {
     let (planned, came) = (core(planned), core(came));
     let operator = planned.name().to_owned();
     let lost = |what: &str, planned: &str, came: &str| {
-        tracing::error!(operator, what, planned, came, "a plan does not arrive as it was planned");
-        DataFusionError::NotImplemented(format!("{operator} in a query on workers: its {what} would be lost on the way"))
+        tracing::error!(operator, what, planned, came, "a plan changed during serialization");
+        DataFusionError::NotImplemented(format!("{operator} in a distributed query: plan serialization does not preserve its {what}"))
     };
     for ((what, planned), (_, came)) in facts(planned.as_ref())?.into_iter().zip(facts(came.as_ref())?) {
         if planned != came {
@@ -40,8 +42,8 @@ pub(super) fn same(planned: &Arc<dyn ExecutionPlan>, came: &Arc<dyn ExecutionPla
     planned.into_iter().zip(came).try_for_each(|(planned, came)| same(planned, came))
 }
 
-/// The operator below those that change nothing: what planners alone need, and projections of a column to itself, which a union
-/// puts around its inputs when it is read.
+/// Skips operators that do not affect the result: planning-only wrappers, and the identity projections that a union
+/// adds to its inputs when it is decoded.
 fn core(mut node: &Arc<dyn ExecutionPlan>) -> &Arc<dyn ExecutionPlan> {
     while let [input] = node.children()[..]
         && (node.is::<WholeExec>() || node.downcast_ref::<ProjectionExec>().is_some_and(changes_nothing))
@@ -61,7 +63,8 @@ fn changes_nothing(projection: &ProjectionExec) -> bool {
     projection.expr().len() == input.fields().len() && projection.expr().iter().zip(input.fields()).enumerate().all(itself)
 }
 
-/// The operator in a line. Whether an aggregate finds its rows in the order of its groups is found out anew where it runs.
+/// Returns the operator's one-line display. An aggregate's ordering mode is omitted, because it is derived again on the
+/// worker.
 fn kind(node: &dyn ExecutionPlan) -> String {
     let line = displayable(node).one_line().to_string();
     match node.downcast_ref::<AggregateExec>() {
@@ -70,7 +73,7 @@ fn kind(node: &dyn ExecutionPlan) -> String {
     }
 }
 
-/// What makes an operator, its inputs apart.
+/// Returns the named properties that define an operator, excluding its inputs.
 fn facts(node: &dyn ExecutionPlan) -> Result<Vec<(&'static str, String)>> {
     let columns: Vec<String> = node.schema().fields().iter().map(|f| format!("{} {}", f.name(), f.data_type())).collect();
     let order = node.output_ordering().map(ToString::to_string).unwrap_or_default();
@@ -99,7 +102,8 @@ fn facts(node: &dyn ExecutionPlan) -> Result<Vec<(&'static str, String)>> {
     Ok(facts)
 }
 
-/// All expressions with what their text leaves out: types of values and casts, and functions as they are.
+/// Formats all of an operator's expressions, adding details that their display omits: the types of literals and casts,
+/// and each function's name and return type.
 fn expressions(node: &dyn ExecutionPlan) -> Result<String> {
     let mut text = String::new();
     node.apply_expressions(&mut |root: &Arc<dyn PhysicalExpr>| {
@@ -126,7 +130,10 @@ fn windows(functions: &[Arc<dyn WindowExpr>]) -> String {
     functions.iter().map(window).collect::<Vec<_>>().join("; ")
 }
 
-/// A function of ours knows what is said beside others; of an aggregate its filter is known from its text alone.
+/// Formats a window function for comparison.
+///
+/// Sheaf's own window functions carry their options themselves. Whether an aggregate has a filter can only be read from
+/// its `Debug` output.
 fn window(function: &Arc<dyn WindowExpr>) -> String {
     let (frame, order) = (function.get_window_frame(), function.order_by());
     let any = function.as_any();

@@ -2,15 +2,15 @@
 
 use crate::task_memory::MemoryMode;
 
-/// How a query is run.
+/// The execution settings of one query.
 #[derive(Debug, Clone)]
 pub(crate) struct Tuning {
     /// The number of shuffle partitions.
     pub(crate) partitions: usize,
-    /// Memory of one task on the smallest worker, bytes.
+    /// The memory of one task on the smallest worker, in bytes.
     pub(crate) task_bytes: usize,
     /// The trade-off between speed and memory for this query.
     pub(crate) mode: MemoryMode,
-    /// Folder for copies of exchanged rows; absent: none.
+    /// The store directory to which shuffle data is replicated, or `None` to disable replication.
     pub(crate) copies: Option<String>,
 }

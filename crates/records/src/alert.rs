@@ -1,40 +1,40 @@
-//! What a webhook is told: what, since when, by how much, and what to do.
+//! Webhook alerts for monitoring, promotion and failure events.
 
 use serde::{Deserialize, Serialize};
 
 use crate::observation::{Observation, Verdict};
 use crate::registry::name_of;
 
-/// Limits that an alert lists.
+/// Maximum number of violated thresholds in one alert.
 const LISTED: usize = 20;
 
-/// The body of a call.
+/// The JSON body of a webhook request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Alert {
-    /// The same when it is sent again.
+    /// An idempotency key, which stays the same when the alert is sent again.
     pub id: String,
     /// `limit_broken`, `limits_kept`, `promoted`, `not_promoted`, `job_failed` or `trigger_failed`.
     pub event: String,
-    /// The model or trigger.
+    /// The model or trigger that the alert is about.
     pub subject: String,
-    /// Since when, RFC 3339 UTC.
+    /// The time at which the condition began, as RFC 3339 in UTC.
     pub since: String,
-    /// The limits that are broken.
+    /// The violated thresholds.
     pub limits: Vec<Verdict>,
-    /// What to do.
+    /// The recommended action.
     pub advice: String,
-    /// All of it for people, under the key that chat programs show.
+    /// The whole alert in readable form. Chat tools display the `text` key.
     pub text: String,
 }
 
 impl Alert {
-    /// One that is about no limit.
+    /// Creates an alert that lists no thresholds.
     pub fn new(id: String, event: &str, subject: &str, since: String, what: &str, advice: String) -> Self {
-        let text = format!("{what}\nWhat to do: {advice}");
+        let text = format!("{what}\nRecommended action: {advice}");
         Self { id, event: event.to_owned(), subject: subject.to_owned(), since, limits: Vec::new(), advice, text }
     }
 
-    /// Of an observation that breaks a limit which was not broken, or keeps the last one that was.
+    /// Returns an alert if the observation violates a new threshold or resolves the last active violation.
     pub fn of(seen: &Observation) -> Option<Self> {
         let (id, model, name) = (seen.id.clone(), &seen.model, name_of(&seen.model));
         if seen.standing.is_empty() && !seen.cleared.is_empty() {
@@ -43,14 +43,13 @@ impl Alert {
                 "limits_kept",
                 model,
                 seen.at.clone(),
-                &format!("{model} keeps all its limits again"),
-                "nothing".into(),
+                &format!("{model} is within all of its monitoring thresholds again"),
+                "none".into(),
             ));
         }
         let what = seen.complaint().filter(|_| !seen.raised.is_empty())?;
         let advice = format!(
-            "`sheaf monitor {name} --history` shows the course. If the source of these columns is at fault, mend it; if the world has \
-             changed, train on newer rows; if it began with this version, `sheaf models rollback {name}`"
+            "Run `sheaf monitor {name} --history` to see the trend. If the data source of these columns is faulty, fix it. If the data has really changed, retrain on newer rows. If the problem began with this version, run `sheaf models rollback {name}`"
         );
         let alert = Self::new(id, "limit_broken", model, seen.standing.values().min()?.clone(), &what, advice);
         Some(Self { limits: seen.broken().take(LISTED).cloned().collect(), ..alert })

@@ -1,5 +1,7 @@
-//! A model as an artifact: fitted features and weights in one document, named by the hash of what predicts. Times, ids, metrics
-//! and reports stand beside it and are not hashed.
+//! The model artifact: the fitted feature pipeline and the model parameters in one document.
+//!
+//! The model hash covers only the parts that affect predictions. Timestamps, IDs, metrics and reports are stored
+//! separately and are not hashed.
 
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::features::Op;
@@ -10,28 +12,32 @@ use crate::documents::Documents;
 use crate::fault::Fault;
 use crate::{FORMAT_VERSION, NUMERIC_VERSION, canonical};
 
-/// Features and model, complete enough to score prepared rows anywhere. Sections that are added later may be left out, and a
-/// program that does not know one refuses the model by its name.
+/// Everything that is needed to score prepared rows.
+///
+/// Sections that are added later are optional. An older release rejects a model that has an unknown section, and names
+/// that section in the error.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Artifact {
-    /// Version of this format.
+    /// The version of this document format.
     pub format_version: u32,
-    /// Version of the arithmetic that made it.
+    /// The numeric version that produced the model.
     pub numeric_version: u32,
-    /// Fitted features, schema and target.
+    /// The fitted feature steps, the feature schema and the target.
     pub pipeline: Pipeline,
-    /// Weights.
+    /// The model parameters.
     pub model: Model,
-    /// What each feature of a linear model added to each score on average in training. It explains, does not predict, and is not hashed.
+    /// For a linear model, the mean contribution of each feature to each score on the training data.
+    ///
+    /// It is used only for explanations, so it is not hashed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expected: Vec<f64>,
-    /// The hash of a model of format 1, which covers its document as it was stored.
+    /// The hash of a format 1 model, which covers the whole document as it was stored.
     #[serde(skip)]
     stored: Option<String>,
 }
 
-/// What predicts: neither formats nor names and places of steps.
+/// The parts of an artifact that affect predictions. Format versions and the names and positions of steps are excluded.
 #[derive(Serialize)]
 struct Predicts<'a> {
     ops: Vec<&'a Op>,
@@ -45,7 +51,7 @@ struct Head {
 }
 
 impl Artifact {
-    /// An artifact of this build.
+    /// Creates an artifact with the current format and numeric versions.
     pub fn new(pipeline: Pipeline, model: Model) -> Self {
         Self {
             format_version: FORMAT_VERSION,
@@ -57,7 +63,7 @@ impl Artifact {
         }
     }
 
-    /// The model hash: SHA-256 of the canonical JSON of what predicts (floats by their bits).
+    /// Returns the model hash: the SHA-256 of the canonical JSON of the parts that affect predictions.
     pub fn sha256(&self) -> Result<String, Fault> {
         if let Some(stored) = &self.stored {
             return Ok(stored.clone());
@@ -65,13 +71,13 @@ impl Artifact {
         let ops = self.pipeline.steps.iter().flat_map(|step| &step.ops).collect();
         let features = Pipeline { steps: Vec::new(), ..self.pipeline.clone() };
         let predicts = Predicts { ops, features: &features, model: &self.model };
-        canonical::hash(&predicts).map_err(|e| Fault::internal(format!("hash the model: {e}")))
+        canonical::hash(&predicts).map_err(|e| Fault::internal(format!("failed to hash the model: {e}")))
     }
 
-    /// Reads the artifact that a record points to and checks its hash.
+    /// Loads the artifact stored as `document` and verifies that its model hash is `sha256`.
     pub async fn load(documents: &Documents, document: &str, sha256: &str) -> Result<Self, Fault> {
         let bytes = documents.get_bytes(document).await?;
-        let unreadable = |e: serde_json::Error| Fault::internal(format!("read the model in document {document}: {e}"));
+        let unreadable = |e: serde_json::Error| Fault::internal(format!("failed to parse the model in document {document}: {e}"));
         let Head { format_version } = serde_json::from_slice(&bytes).map_err(unreadable)?;
         let mut stored = None;
         if format_version == 1 {
@@ -79,13 +85,13 @@ impl Artifact {
             stored = Some(canonical::hash(&whole).map_err(unreadable)?);
         } else if format_version != FORMAT_VERSION {
             return Err(Fault::internal(format!(
-                "the model has format {format_version}; this program reads formats up to {FORMAT_VERSION}: use a newer one"
+                "the model has format version {format_version}, but this release supports only versions up to {FORMAT_VERSION}; upgrade Sheaf"
             )));
         }
         let artifact = Artifact { stored, ..serde_json::from_slice(&bytes).map_err(unreadable)? };
         let found = artifact.sha256()?;
         if found != sha256 {
-            return Err(Fault::internal(format!("the model is damaged: its content has hash {found}, its record says {sha256}")));
+            return Err(Fault::internal(format!("the model is corrupt: its hash is {found}, but its record expects {sha256}")));
         }
         Ok(artifact)
     }

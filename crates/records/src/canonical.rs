@@ -1,5 +1,6 @@
-//! Canonical JSON for hashing: sorted keys, no white space, floats as the hex of their bits. Two
-//! values that print alike but differ in a bit differ here, and equal values are equal everywhere.
+//! Canonical JSON for hashing: sorted keys, no whitespace, and floats written as their bits in hex.
+//!
+//! Equal values have the same encoding on every machine. Floats that differ in a single bit have different encodings.
 
 use std::fmt::Write as _;
 
@@ -7,12 +8,12 @@ use serde::Serialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-/// SHA-256, in hex, of a value's canonical JSON.
+/// Returns the hex-encoded SHA-256 of a value's canonical JSON.
 pub fn hash<T: Serialize>(value: &T) -> Result<String, serde_json::Error> {
     Ok(hash_bytes(text(&serde_json::to_value(value)?).as_bytes()))
 }
 
-/// SHA-256, in hex, of bytes.
+/// Returns the hex-encoded SHA-256 of `bytes`.
 pub fn hash_bytes(bytes: &[u8]) -> String {
     Sha256::digest(bytes).iter().fold(String::with_capacity(64), |mut out, b| {
         let _ = write!(out, "{b:02x}");
@@ -20,7 +21,7 @@ pub fn hash_bytes(bytes: &[u8]) -> String {
     })
 }
 
-/// The canonical text.
+/// Returns the canonical JSON of `value`.
 pub fn text(value: &Value) -> String {
     let mut out = String::new();
     write(value, &mut out);

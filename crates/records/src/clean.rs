@@ -1,5 +1,8 @@
-//! Room in the store: what no job and no model needs is removed, and on demand old jobs, versions and observations.
-//! It may run beside anything ([`crate::needs`]). What it cannot read ends it before a document is removed.
+//! Garbage collection of the store.
+//!
+//! Removes the documents that no job or model references and, on request, old jobs, model versions and observations. It
+//! can run concurrently with any other operation; the GC roots module describes the protocol. If a root cannot be read,
+//! collection stops before any document is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -17,25 +20,27 @@ use crate::versioned::VersionedRecord;
 use crate::{observation, retry};
 
 const DAY: Duration = Duration::from_secs(86_400);
-/// Days without a word after which a job of `sheaf run` is one that was killed.
+/// Days without a write after which a `sheaf run` job is assumed to have been killed.
 const KILLED_DAYS: u32 = 7;
-/// Days for which a coordinator remembers a job: so long one of a program that names no needs may need anything.
+/// Days for which a coordinator remembers a job.
+///
+/// Older releases do not record GC roots, so one of their jobs may need any document for this long.
 const REMEMBERED_DAYS: u32 = 30;
 
-/// What is kept. Without a limit all of its kind is.
+/// The retention policy of a garbage collection. A limit of `None` retains everything of that kind.
 #[derive(Debug, Clone)]
 pub struct Retention {
-    /// Ended jobs, with their logs, results and unpublished models.
+    /// The time for which finished jobs are retained, with their logs, results and unpublished models.
     pub jobs: Option<Duration>,
-    /// The newest versions of each model.
+    /// The number of most recent versions of each model that are retained.
     pub versions: Option<usize>,
-    /// Observations of models at work.
+    /// The time for which monitoring observations are retained.
     pub observations: Option<Duration>,
-    /// Documents, whoever needs them: one is written before what names it.
+    /// The minimum age of a document that is removed. A document is written before anything references it.
     pub min_age: Duration,
-    /// Jobs that will never go on.
+    /// The IDs of unfinished jobs that will never resume, and can therefore be removed.
     pub abandoned: Vec<String>,
-    /// Everything: it is only counted.
+    /// Whether to only report what would be removed.
     pub dry_run: bool,
 }
 
@@ -45,34 +50,34 @@ impl Default for Retention {
     }
 }
 
-/// What was removed.
+/// A summary of what a garbage collection removed.
 #[derive(Debug, Default, Serialize)]
 pub struct Cleaned {
-    /// Files.
+    /// The number of removed files.
     pub files: u64,
-    /// Their size.
+    /// The total size of the removed files.
     pub bytes: u64,
-    /// Jobs.
+    /// The IDs of the removed jobs.
     pub jobs: Vec<String>,
-    /// Versions, as `NAME@VERSION`.
+    /// The removed model versions, as `NAME@VERSION`.
     pub versions: Vec<String>,
-    /// The oldest job that may be running: no document that is younger was removed.
+    /// The oldest job that may still be running. No document that was written after it started was removed.
     pub held_by: Option<String>,
 }
 
-/// Cleans the store of a registry.
+/// Collects the garbage in a registry's store.
 pub async fn clean(registry: &Registry, keep: &Retention) -> Result<Cleaned, Fault> {
     let now_ms = crate::now_ns() / 1_000_000;
     let (needed, in_use, cleaned) = Default::default();
     let horizon_ms = now_ms - keep.min_age.as_millis() as i64;
     let mut cleaner = Cleaner { registry, shelf: registry.shelf(), keep, now_ms, horizon_ms, needed, in_use, cleaned };
     cleaner.triggers().await?;
-    // Jobs before models: one that ends meanwhile has published by then.
+    // Scan jobs before models. A job that finishes in between has published its model by the time models are scanned.
     let mut jobs = by_folder(cleaner.shelf.list("jobs").await?);
-    // What else lies there is somebody else's.
+    // Ignore directories that Sheaf did not create.
     jobs.retain(|job, _| ulid::Ulid::from_string(job).is_ok() || job.starts_with("import-"));
     if let Some(job) = keep.abandoned.iter().find(|job| !jobs.contains_key(*job)) {
-        return Err(Fault::new(Kind::Job, format!("the store has no job {job}; write its whole id")));
+        return Err(Fault::new(Kind::Job, format!("job {job} not found in the store; specify the full job ID")));
     }
     for (job, files) in jobs {
         cleaner.job(&job, &files).await?;
@@ -85,16 +90,17 @@ pub async fn clean(registry: &Registry, keep: &Retention) -> Result<Cleaned, Fau
     Ok(cleaner.cleaned)
 }
 
+/// The state of one mark-and-sweep pass.
 struct Cleaner<'a> {
     registry: &'a Registry,
     shelf: &'a Shelf,
     keep: &'a Retention,
     now_ms: i64,
-    /// Documents written from then on stay.
+    /// Documents that were written at or after this time are retained.
     horizon_ms: i64,
-    /// Hashes that what stays names.
+    /// The hashes that retained jobs and models reference.
     needed: BTreeSet<String>,
-    /// Those that jobs name which have not ended, and the references in the jobs of triggers.
+    /// The hashes that unfinished jobs reference, and the model references in the jobs of triggers.
     in_use: BTreeSet<String>,
     cleaned: Cleaned,
 }
@@ -120,9 +126,10 @@ impl Cleaner<'_> {
         Ok(())
     }
 
+    /// Removes a job if it has expired or was abandoned. Otherwise marks the documents that it references.
     async fn job(&mut self, job: &String, files: &[Dated]) -> Result<(), Fault> {
         let folder = format!("jobs/{job}");
-        // In this order: a job names its result before it stops running.
+        // Read in this order, because a job records its result as a root before it removes its running marker.
         let running: Option<Running> = self.shelf.read(&format!("{folder}/{RUNNING}")).await?;
         let needs: Option<Needs> = self.shelf.read(&format!("{folder}/{NEEDS}")).await?;
         let is_killed = running.as_ref().is_some_and(|running| !running.durable) && self.is_older(files, DAY * KILLED_DAYS);
@@ -133,7 +140,7 @@ impl Cleaner<'_> {
         let is_open = !is_given_up && (running.is_some() || is_unknown || needs.as_ref().is_some_and(|needs| !needs.ended));
         if !is_open && !self.in_use.contains(job) && (is_given_up || self.keep.jobs.is_some_and(|age| self.is_older(files, age)))
         {
-            // Its needs go last: a folder without them is one of an older program.
+            // Remove the roots file last. Without it, the directory would look like a job of an older release.
             for file in files.iter().filter(|file| file.name != NEEDS).chain(files.iter().filter(|file| file.name == NEEDS)) {
                 self.remove(&folder, file).await?;
             }
@@ -141,7 +148,8 @@ impl Cleaner<'_> {
             return self.prune(&folder);
         }
         if running.is_some() || is_unknown {
-            // Its id says when it was accepted. Stores tell times to the second.
+            // The ULID encodes when the job was accepted. Subtract a margin because stores report times only to the
+            // second.
             let accepted = ulid::Ulid::from_string(job).ok().map(|id| id.timestamp_ms() as i64);
             let began = files.iter().map(|file| file.written_ms).chain(accepted).min().unwrap_or(0) - 2000;
             if began < self.horizon_ms {
@@ -158,7 +166,8 @@ impl Cleaner<'_> {
         if is_open { Ok(()) } else { self.prune(&folder) }
     }
 
-    /// The versions that have an alias, that one rollback leads to, and the latest.
+    /// Returns the versions that are always retained: those with an alias, those that one rollback restores, and the
+    /// latest.
     async fn named(&self, name: &str) -> Result<BTreeSet<u32>, Fault> {
         let (aliases, history) = (self.registry.aliases(name).await?, self.registry.history(name).await?);
         let earlier = aliases.keys().filter_map(|alias| before(&history, alias).pop());
@@ -166,6 +175,7 @@ impl Cleaner<'_> {
         Ok(named.into_iter().chain(self.registry.version_of(name).await?).collect())
     }
 
+    /// Removes the expired versions of a model with their exports, and marks the documents of the other versions.
     async fn model(&mut self, name: &str, files: &[Dated]) -> Result<(), Fault> {
         let (folder, mut kept) = (format!("models/{name}"), self.named(name).await?);
         let (mut gone, mut exports) = (Vec::new(), BTreeSet::new());
@@ -187,7 +197,7 @@ impl Cleaner<'_> {
                         gone.extend(record.exports.into_values().map(|export| export.file));
                         continue;
                     }
-                    // It may have been promoted at this moment.
+                    // The aliases changed, so this version may just have been promoted. Restore it.
                     self.shelf.create(&version_file(name, version), &VersionedRecord::new(&record)).await?;
                 }
             }
@@ -206,7 +216,10 @@ impl Cleaner<'_> {
         Ok(())
     }
 
-    /// The last one of a model stays: it says what is broken, and which number comes next.
+    /// Removes expired observations.
+    ///
+    /// The latest observation of each model is retained, because it holds the active violations and determines the next
+    /// sequence number.
     async fn observations(&mut self) -> Result<(), Fault> {
         let Some(age) = self.keep.observations else { return Ok(()) };
         for (name, mut files) in by_folder(self.shelf.list(observation::FOLDER).await?) {
@@ -220,6 +233,7 @@ impl Cleaner<'_> {
         Ok(())
     }
 
+    /// Removes the unreachable documents that are older than the horizon.
     async fn documents(&mut self) -> Result<(), Fault> {
         let mut unneeded = self.shelf.list("objects").await?;
         let is_unneeded = |hash: &str| hashes(hash.as_bytes()) == [hash] && !self.needed.contains(hash);
@@ -230,7 +244,7 @@ impl Cleaner<'_> {
         }
         while !unneeded.is_empty() {
             let sign = format!("{SIGNS}/{}.json", ulid::Ulid::new());
-            // An empty file finds room on a full disk.
+            // The marker is empty, so that it can be created on a full disk.
             self.shelf.write_bytes(&sign, bytes::Bytes::new()).await?;
             let removed = self.under_sign(&mut unneeded).await;
             self.shelf.remove(&sign).await.and(removed)?;
@@ -238,8 +252,10 @@ impl Cleaner<'_> {
         Ok(())
     }
 
-    /// A job that an older program has accepted may still wait in its log, and has nothing in the store but its order. Such an
-    /// order has no `cause`. It stays, with what it names.
+    /// Removes the job requests of older releases, and the documents that they reference, from `unneeded`.
+    ///
+    /// A job that an older release accepted may still be queued in the coordinator's log, with nothing in the store but
+    /// its request. Such a request has no `cause` key.
     async fn without_old_orders(&mut self, mut unneeded: Vec<Dated>) -> Result<Vec<Dated>, Fault> {
         for file in &unneeded {
             let bytes = self.shelf.bytes(&format!("objects/{}", file.name)).await?.unwrap_or_default();
@@ -253,6 +269,8 @@ impl Cleaner<'_> {
         Ok(unneeded)
     }
 
+    /// Removes documents for as long as the current GC marker is valid. Skips any that were rewritten since they were
+    /// listed.
     async fn under_sign(&mut self, unneeded: &mut Vec<Dated>) -> Result<(), Fault> {
         let began = Instant::now();
         while let Some(file) = unneeded.pop_if(|_| began.elapsed() < SIGN_HOLDS) {
@@ -265,12 +283,12 @@ impl Cleaner<'_> {
         Ok(())
     }
 
-    /// Removes the empty folders of a job that has ended; object stores have none.
+    /// Removes the empty directories of a finished job. Object stores have no directories.
     fn prune(&self, folder: &str) -> Result<(), Fault> {
         fn prune(folder: &Path) {
             let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
             entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).for_each(|entry| prune(&entry.path()));
-            // It is refused where something is in it.
+            // This fails, as intended, if the directory is not empty.
             let _ = std::fs::remove_dir(folder);
         }
         if !self.keep.dry_run && !is_remote(&self.shelf.base) {
@@ -280,7 +298,7 @@ impl Cleaner<'_> {
     }
 }
 
-/// Files by their first folder, named from there on.
+/// Groups files by their first path component, and makes their names relative to it.
 fn by_folder(files: Vec<Dated>) -> BTreeMap<String, Vec<Dated>> {
     let mut folders = BTreeMap::<_, Vec<_>>::new();
     for file in &files {
@@ -291,7 +309,7 @@ fn by_folder(files: Vec<Dated>) -> BTreeMap<String, Vec<Dated>> {
     folders
 }
 
-/// All that looks like a hash in a JSON text, whatever its keys are or will be.
+/// Returns every string in a JSON document that looks like a SHA-256 hash, regardless of its key.
 fn hashes(text: &[u8]) -> Vec<String> {
     let found = text.split(|byte| *byte == b'"').filter(|word| word.len() == 64 && word.iter().all(u8::is_ascii_hexdigit));
     found.map(|hash| String::from_utf8_lossy(hash).into_owned()).collect()

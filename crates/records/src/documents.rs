@@ -1,5 +1,7 @@
-//! Immutable documents under their content hash in the store's `objects/`. A store that fails for a
-//! while is asked again; a document that is damaged is never used, and written anew when it can be.
+//! Content-addressed storage of immutable documents in the store's `objects/` directory.
+//!
+//! Transient store errors are retried. A corrupt document is rejected when it is read, and repaired when the same
+//! content is written again.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,11 +17,12 @@ use crate::shelf::Shelf;
 pub use crate::shelf::join;
 use crate::{needs, retry};
 
-/// Documents kept in memory, and the size of the largest such.
+/// Maximum number of documents in the in-memory cache.
 const REMEMBERED: usize = 512;
+/// Documents that are larger than this are not cached.
 const REMEMBERED_BYTES: usize = 256 << 10;
 
-/// Documents of one store; cheap to clone. Keeps those it has written or read.
+/// A content-addressed document store that caches small documents. Clones share the cache.
 #[derive(Clone)]
 pub struct Documents {
     stores: Stores,
@@ -27,31 +30,33 @@ pub struct Documents {
     seen: Arc<Mutex<BTreeMap<String, Bytes>>>,
 }
 
-/// The bytes in a range, as far as there are any.
+/// Returns the bytes in `range`, clamped to the length of `bytes`.
 pub fn part(bytes: &Bytes, range: Range<u64>) -> Bytes {
     let place = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(bytes.len());
     bytes.slice(place(range.start)..place(range.end))
 }
 
 impl Documents {
-    /// Documents below `base` (a folder or URL prefix).
+    /// Opens the documents under `base`, which is a directory or a URL prefix.
     pub fn new(stores: Stores, base: impl Into<String>) -> Self {
         Self { stores, base: base.into(), seen: Arc::default() }
     }
 
-    /// Writes a value as JSON; gives its hash.
+    /// Stores a value as JSON and returns its hash.
     pub async fn put<T: Serialize>(&self, value: &T) -> Result<String, Fault> {
-        let bytes = Bytes::from(serde_json::to_vec(value).map_err(|e| Fault::internal(format!("write document: {e}")))?);
+        let bytes = Bytes::from(serde_json::to_vec(value).map_err(|e| Fault::internal(format!("failed to serialize a document: {e}")))?);
         let hash = hash_bytes(&bytes);
         self.put_bytes(&hash, bytes).await?;
         Ok(hash)
     }
 
-    /// Writes bytes under a hash that the caller computed. It is whole in the store when this returns.
+    /// Stores bytes under a hash that the caller computed. The document is complete in the store when this returns.
     pub async fn put_bytes(&self, hash: &str, bytes: Bytes) -> Result<(), Fault> {
         let location = self.location(hash)?;
         if !retry::store(|| self.stores.put_if_absent(&location, bytes.clone())).await? {
-            // Its time tells a cleaner that it is in use again; one that is at work may have looked before.
+            // The document already exists. Rewrite it, so that its modification time tells the garbage collector that
+            // it is in use. A collector that is already running may have checked earlier, so wait for it and restore
+            // the document if it was removed.
             retry::store(|| self.stores.put_atomic(&location, bytes.clone())).await?;
             needs::outwait_cleaners(&Shelf { stores: self.stores.clone(), base: self.base.clone() }).await?;
             if retry::store(|| self.stores.size(&location)).await?.is_none() {
@@ -62,7 +67,7 @@ impl Documents {
         Ok(())
     }
 
-    /// Reads the bytes of a document and checks them against the hash.
+    /// Reads a document and verifies its hash.
     pub async fn get_bytes(&self, hash: &str) -> Result<Bytes, Fault> {
         if let Some(bytes) = self.seen.lock().unwrap_or_else(std::sync::PoisonError::into_inner).get(hash) {
             return Ok(bytes.clone());
@@ -71,13 +76,13 @@ impl Documents {
         let bytes = retry::store(|| self.stores.get(&location)).await;
         let bytes = bytes.map_err(|e| Fault::from(e).context(format!("read document {hash}")))?;
         if hash_bytes(&bytes) != hash {
-            return Err(Fault::internal(format!("document {hash} is damaged: its content has another hash")));
+            return Err(Fault::internal(format!("document {hash} is corrupt: its content does not match its hash")));
         }
         self.remember(hash, bytes.clone());
         Ok(bytes)
     }
 
-    /// Bytes of a document in a range, and the size of all of it. Only the whole can be checked against the hash.
+    /// Returns a byte range of a document and the document's total size. A range cannot be verified against the hash.
     pub async fn piece(&self, hash: &str, range: Range<u64>) -> Result<(Bytes, u64), Fault> {
         if let Some(bytes) = self.seen.lock().unwrap_or_else(std::sync::PoisonError::into_inner).get(hash) {
             return Ok((part(bytes, range), bytes.len() as u64));
@@ -87,7 +92,7 @@ impl Documents {
         piece.map_err(|e| Fault::from(e).context(format!("read document {hash}")))
     }
 
-    /// Reads a value.
+    /// Reads a document and deserializes it from JSON.
     pub async fn get<T: DeserializeOwned>(&self, hash: &str) -> Result<T, Fault> {
         let bytes = self.get_bytes(hash).await?;
         serde_json::from_slice(&bytes).map_err(|e| Fault::internal(format!("read document {hash}: {e}")))
@@ -131,7 +136,7 @@ mod tests {
         let file = folder.path().join(format!("objects/{hash}.json"));
         std::fs::write(&file, "\"texu\"").unwrap();
         let error = documents(folder.path()).get::<String>(&hash).await.unwrap_err();
-        assert!(error.message.contains("is damaged"), "{error}");
+        assert!(error.message.contains("is corrupt"), "{error}");
         assert_eq!(documents(folder.path()).put(&"text").await.unwrap(), hash);
         assert_eq!(documents(folder.path()).get::<String>(&hash).await.unwrap(), "text");
     }

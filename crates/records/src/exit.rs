@@ -1,28 +1,28 @@
-//! Exit codes of the program: scripts rely on them, so they stand in one place.
+//! Process exit codes. Scripts depend on them, so they are all defined here.
 
-/// How a run of the program ended.
+/// The reason why the process exits. The discriminant is the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// Everything was done.
+    /// The command succeeded.
     Done = 0,
-    /// The job failed: its data, its deadline or a fault of ours.
+    /// The job failed because of its data, its deadline or an internal error.
     Failed = 1,
-    /// Wrong usage or an invalid job.
+    /// The command line or the job is invalid.
     Usage = 2,
-    /// No such model, job or file.
+    /// The model, job or file does not exist.
     NotFound = 3,
-    /// Authentication or permission.
+    /// Authentication failed, or permission was denied.
     Denied = 4,
     /// The cluster cannot be reached.
     Unreachable = 5,
     /// The job was cancelled.
     Cancelled = 6,
-    /// `--wait` ran out.
+    /// The `--wait` timeout expired.
     Timeout = 7,
-    /// A declared limit or check was broken.
+    /// A metric threshold was violated, or a data check failed.
     Limit = 8,
-    /// A coordinator whose durable log stopped, as on a full disk: its supervisor is to start it again.
+    /// The coordinator's durable log failed, for example on a full disk. Its supervisor should restart it.
     LogStopped = 70,
     /// Interrupted by Ctrl-C.
     Interrupted = 130,

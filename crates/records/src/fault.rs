@@ -1,5 +1,6 @@
-//! One error for the way from where something breaks to the person who reads of it: what kind it is,
-//! whether trying again helps, and where in the job it points.
+//! The error type that carries a failure from a worker or the coordinator to the user.
+//!
+//! It records the kind of failure, whether a retry may help, and any positions in the job file.
 
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::error::DataError;
@@ -7,57 +8,57 @@ use sheaf_dataflow::features::FitError;
 use sheaf_job::JobError;
 use sheaf_learn::algorithm::LearnError;
 
-/// What kind of trouble it is; the client maps it to an exit code.
+/// The category of an error. The client maps it to an exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// The job is wrong: nothing ran.
+    /// The job is invalid, so nothing ran.
     Job,
-    /// The data is not what the job needs, or changed while it ran.
+    /// The data does not meet the job's requirements, or changed while the job ran.
     Data,
-    /// A check or limit that the job declares was broken.
+    /// A data check failed, or a metric threshold was violated.
     Limit,
     /// The deadline passed.
     Deadline,
-    /// A fault of ours or of the machines.
+    /// An internal error or an infrastructure failure.
     Internal,
 }
 
-/// Why a job, a stage or a shard failed.
+/// An error that made a job, stage or shard fail.
 #[derive(Debug, Clone, PartialEq, thiserror::Error, Serialize, Deserialize)]
 #[error("{message}")]
 pub struct Fault {
-    /// What kind it is.
+    /// The category of the error.
     pub kind: Kind,
-    /// What happened, with its causes.
+    /// The error message, including its causes.
     pub message: String,
-    /// Where the job file is wrong, if it is.
+    /// The errors in the job file, with their positions, if there are any.
     pub errors: Vec<JobError>,
-    /// Trying again may help.
+    /// Whether a retry may succeed.
     pub retry: bool,
-    /// It may be this machine alone that cannot.
+    /// Whether the error may be specific to this machine, so that another worker could succeed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub own: bool,
 }
 
 impl Fault {
-    /// A fault of a kind that trying again does not mend.
+    /// Creates an error that is not retryable.
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
         Self { kind, message: short(message.into()), errors: Vec::new(), retry: false, own: false }
     }
 
-    /// A fault of ours or of the machines.
+    /// Creates an internal error.
     pub fn internal(message: impl std::fmt::Display) -> Self {
         Self::new(Kind::Internal, message.to_string())
     }
 
-    /// Errors in the job.
+    /// Creates an error from errors in the job file.
     pub fn job(errors: Vec<JobError>) -> Self {
         let message = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
         Self { kind: Kind::Job, message: short(message), errors, retry: false, own: false }
     }
 
-    /// Puts a verb phrase before the message: `read shard 7: …`.
+    /// Prefixes the message with the operation that failed, such as `read shard 7`.
     #[must_use]
     pub fn context(mut self, what: impl std::fmt::Display) -> Self {
         self.message = short(format!("{what}: {}", self.message));
@@ -105,19 +106,20 @@ impl From<FitError> for Fault {
     }
 }
 
-/// Longest text of an error, bytes. It may hold a cell of somebody's data, and travels where little room is.
+/// Maximum length of an error message in bytes. A message may quote user data and must fit in size-limited RPC
+/// messages.
 const LONGEST: usize = 8 << 10;
 
-/// The text, without its middle if it is too long.
+/// Removes the middle of a message that exceeds the maximum length.
 pub fn short(text: String) -> String {
     if text.len() <= LONGEST {
         return text;
     }
     let (head, tail) = (text.floor_char_boundary(LONGEST / 4 * 3), text.ceil_char_boundary(text.len() - LONGEST / 8));
-    format!("{} … ({} bytes are left out) … {}", &text[..head], tail - head, &text[tail..])
+    format!("{} … ({} bytes omitted) … {}", &text[..head], tail - head, &text[tail..])
 }
 
-/// An error with all its causes on one line.
+/// Formats an error and its chain of causes on one line, skipping causes that the message already contains.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

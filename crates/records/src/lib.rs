@@ -1,5 +1,8 @@
-//! What is stored and what travels: orders and works as documents, models, their registry, exports and those of
-//! other libraries, and what ended badly.
+//! Persistent and wire formats, and the stores that hold them.
+//!
+//! This crate defines job requests, stage specifications, model artifacts, the model registry, ONNX export, model
+//! import, output commits, garbage collection, and the error type that these share. It opens no connections to the
+//! cluster.
 
 pub mod alert;
 pub mod artifact;
@@ -26,36 +29,36 @@ pub mod trigger;
 pub mod versioned;
 pub mod work;
 
-/// A time as records write it: RFC 3339 in UTC, to the second.
+/// Formats a Unix time in nanoseconds as records store it: RFC 3339 in UTC, to the second.
 pub fn written_time(ns: i64) -> String {
     chrono::DateTime::from_timestamp_nanos(ns).to_rfc3339_opts(chrono::SecondsFormat::Secs, true)
 }
 
-/// This machine's clock, ns since 1970 UTC.
+/// Returns the current time in nanoseconds since the Unix epoch.
 pub fn now_ns() -> i64 {
     chrono::Utc::now().timestamp_nanos_opt().unwrap_or(i64::MAX)
 }
 
-/// Rises, with a changelog entry, whenever the same job may give other bits.
+/// The version of the numerical behavior.
+///
+/// It is incremented, with a changelog entry, whenever the same job may no longer produce a bit-for-bit identical
+/// result.
 pub const NUMERIC_VERSION: u32 = 9;
 
-/// What gives other bits from each numeric version on.
+/// Describes what changed in each numeric version, starting with version 1.
 pub const NUMERIC_CHANGES: [&str; NUMERIC_VERSION as usize] = [
-    "the first one",
+    "initial version",
     "losses and Hessians of linear models differ in their last bits",
-    "trees of a forest grow side by side",
-    "categories are smoothed by what is not chance, and bins have at least three rows",
-    "trees learn from few rows and have thresholds in the middle of their gaps; forests draw other splits and grow deeper; \
-     logistic regressions go over to Newton's steps where L-BFGS does not converge; groups stay on one side of a split; some joins, \
-     windows and subqueries gave wrong rows before",
-    "k-means chooses its first centres among means of rows; extra trees draw all splits of categories as often; \
-     partitions that a query excludes have no say in the types of columns",
-    "searches compare penalties over many rows to seven digits, and stop trees that cannot win; some queries gave wrong rows before",
-    "searches of penalties over many rows begin on a part of them",
+    "the trees of a forest are grown concurrently",
+    "category smoothing depends on the variance that chance does not explain, and bins have at least three rows",
+    "trees handle small datasets better and place thresholds midway between values; forests sample splits differently and grow deeper; logistic regression switches to Newton's method if L-BFGS does not converge; groups are never divided between data splits; wrong results of some joins, windows and subqueries were fixed",
+    "k-means chooses its initial centers among means of rows; extra trees sample categorical splits uniformly; pruned partitions no longer affect column types",
+    "hyperparameter searches on large datasets compare penalties to seven digits and prune tree trials that cannot win; wrong results of some queries were fixed",
+    "penalty searches on large datasets start on a subset of the rows",
     "text is normalized to NFC; `target_encode` and `woe` keep groups in one fold; folds of few groups are balanced; `power` \
      keeps its precision far from zero; `history`, some queries and some imported models gave wrong results before; \
      networks with `local_steps` train a fixed number of replicas with an outer optimizer",
 ];
 
-/// Version of the format of models; those of version 1 are read too.
+/// The version of the model format. Models of version 1 can still be read.
 pub const FORMAT_VERSION: u32 = 2;

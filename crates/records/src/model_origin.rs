@@ -2,14 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Where a model came from that was not trained here.
+/// The provenance of an imported model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// The library with its version: `XGBoost 3.2.0`.
     pub library: String,
-    /// Name of the file.
+    /// The file name.
     pub file: String,
-    /// Hash of its content.
+    /// The SHA-256 of the file.
     pub sha256: String,
     /// The input columns in the order that the library takes them. Older records do not list them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -1,8 +1,12 @@
-//! What jobs and cleaners tell each other through the store, so that cleaning needs no coordinator.
+//! Garbage collection roots, and the protocol that lets collection run concurrently with jobs without a coordinator.
 //!
-//! A job names the documents that are read when it is shown. While it runs it needs all that it writes, and writes anew what is
-//! there already: so nothing is removed that is younger than the oldest running job. A cleaner puts up a sign before it looks
-//! at a document's time for the last time; who has written anew waits until the signs are gone, and sees whether it is still there.
+//! Each job lists the documents that are needed to display it. A running job also needs every document that it writes,
+//! and it rewrites those that already exist. The collector therefore removes nothing that is newer than the oldest
+//! running job.
+//!
+//! Before it checks a document's modification time for the last time, the collector creates a marker file. A writer
+//! that has rewritten a document waits until the current markers are gone, and then verifies that the document still
+//! exists.
 
 use std::time::{Duration, Instant};
 
@@ -11,35 +15,35 @@ use serde::{Deserialize, Serialize};
 use crate::fault::Fault;
 use crate::shelf::Shelf;
 
-/// The file of [`Needs`] in a job's folder.
+/// The name of the [`JobGcRoots`] file in a job's directory.
 pub const NEEDS: &str = "needs.json";
-/// The file of [`Running`], there from a job's start to its end.
+/// The name of the [`RunningMarker`] file, which exists from the start of a job to its end.
 pub const RUNNING: &str = "running.json";
-/// The folder of the signs.
+/// The directory of the collector's marker files.
 pub(crate) const SIGNS: &str = "cleaning";
-/// A cleaner begins no removal under a sign that is older.
+/// The collector starts no removal under a marker that is older than this.
 pub(crate) const SIGN_HOLDS: Duration = Duration::from_secs(1);
-/// A sign that stands for so long is that of a dead one.
+/// A marker that remains for this long is assumed to belong to a dead collector.
 const SIGN_IS_LEFT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The documents by which a coordinator remembers a job.
+/// The documents that a coordinator needs in order to display a job.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Needs {
-    /// Their hashes: its order, and its result.
+    /// The hashes of the job's request and result.
     pub documents: Vec<String>,
-    /// It neither waits nor runs.
+    /// Whether the job has finished.
     pub ended: bool,
 }
 
-/// A job is under way.
+/// Marks a job as running.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Running {
-    /// It goes on when its coordinator is started again, however late.
+    /// Whether the job resumes when its coordinator restarts, however much later that is.
     pub durable: bool,
 }
 
-/// Waits until the signs that stand now are gone.
+/// Waits until the GC markers that currently exist are gone, and removes those that time out.
 pub(crate) async fn outwait_cleaners(shelf: &Shelf) -> Result<(), Fault> {
     let (signs, began) = (shelf.list(SIGNS).await?, Instant::now());
     for sign in signs.iter().map(|sign| format!("{SIGNS}/{}", sign.name)) {

@@ -1,5 +1,7 @@
-//! What was seen of a model at work: `monitor/NAME/000000001.json`, numbered without gaps by whoever scores, so that triggers
-//! and alerts can say how far they have read.
+//! Monitoring observations: the drift and performance metrics of a model on production data.
+//!
+//! Observations are stored as `monitor/NAME/000000001.json`. The processes that score rows number them without gaps, so
+//! that triggers and alerts can track how far they have read.
 
 use std::collections::BTreeMap;
 
@@ -9,56 +11,59 @@ use crate::fault::Fault;
 use crate::shelf::Shelf;
 use crate::versioned::VersionedRecord;
 
-/// Where they are, below the store.
+/// The directory of the observations, relative to the store.
 pub const FOLDER: &str = "monitor";
-/// The subject of figures that are about rows with labels as a whole.
+/// The subject of the metrics that are computed over all labeled rows.
 pub const LABELLED: &str = "(labelled)";
-/// Observations among which one looks for itself, and for the last one of its version.
+/// Number of recent observations that are searched for a duplicate, and for the previous observation of the same model
+/// version.
 const RECENT: u64 = 32;
-/// Broken limits that a message names.
+/// Maximum number of violations that a message lists.
 const NAMED: usize = 20;
 
-/// One look at rows that a model has scored.
+/// The result of monitoring one set of rows that a model has scored.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Observation {
-    /// Tells it from all others: its job, where it has one.
+    /// A unique ID, which is the job's ID if a job made the observation.
     pub id: String,
-    /// `NAME@VERSION`.
+    /// The model, as `NAME@VERSION`.
     pub model: String,
-    /// When, RFC 3339 UTC.
+    /// The time of the observation, as RFC 3339 in UTC.
     pub at: String,
     /// `monitor`, `predict` or `serve`.
     pub source: String,
-    /// Rows that were scored.
+    /// The number of scored rows.
     pub rows: u64,
-    /// By subject and name. A subject is a column, a slice (`channel=web`) or [`LABELLED`].
+    /// The metrics by subject and name. A subject is a column, a slice (`channel=web`) or [`LABELED_SUBJECT`].
     pub figures: BTreeMap<String, BTreeMap<String, f64>>,
-    /// The limits that were judged.
+    /// The thresholds that were checked.
     pub limits: Vec<Verdict>,
-    /// What was not, and why.
+    /// Notes on what could not be checked, and why.
     pub notes: Vec<String>,
-    /// The limits of this version that were broken when they were last judged, each with since when.
+    /// The active violations of this model version, each with the time at which it began.
+    ///
+    /// A violation stays active until its threshold is checked again and passes.
     pub standing: BTreeMap<String, String>,
-    /// Those that came to be among them by this look.
+    /// The violations that began with this observation.
     pub raised: Vec<String>,
-    /// Those that no longer are.
+    /// The violations that ended with this observation.
     pub cleared: Vec<String>,
 }
 
-/// A figure beside its limit.
+/// The result of comparing one metric with its threshold.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// `amount.psi`, `recall[channel=web]`.
+    /// The metric, such as `amount.psi` or `recall[channel=web]`.
     pub name: String,
-    /// What it is; absent: the column has no values any more.
+    /// The metric's value, or `None` if the column no longer has any values.
     pub value: Option<f64>,
     /// Smallest allowed value.
     pub min: Option<f64>,
     /// Largest allowed value.
     pub max: Option<f64>,
-    /// Of a distance from training: how likely rows of the same source differ so much, at most.
+    /// For a drift metric, an upper bound on the probability that rows from the training distribution differ this much.
     pub p_value: Option<f64>,
-    /// It is within its bounds, or beyond them as far as chance goes.
+    /// Whether the value is within its bounds, or exceeds them by no more than chance explains.
     pub passed: bool,
 }
 
@@ -71,21 +76,21 @@ impl std::fmt::Display for Verdict {
             .into_iter()
             .chain(self.max.map(|max| format!("at most {max}")))
             .collect();
-        write!(f, "{} is {value:.4}, it must be {}", self.name, wanted.join(" and "))
+        write!(f, "{} is {value:.4}, but must be {}", self.name, wanted.join(" and "))
     }
 }
 
 impl Observation {
-    /// The limits that are broken.
+    /// Returns the thresholds that are violated.
     pub fn broken(&self) -> impl Iterator<Item = &Verdict> {
         self.limits.iter().filter(|limit| !limit.passed)
     }
 
-    /// The same for people, a line each.
+    /// Describes the violations, one per line. Returns `None` if there are none.
     pub fn complaint(&self) -> Option<String> {
         let since = |limit: &Verdict| self.standing.get(&limit.name).unwrap_or(&self.at);
         let mut lines: Vec<String> =
-            self.broken().map(|limit| format!("limit of {}: {limit} (since {})", self.model, since(limit))).collect();
+            self.broken().map(|limit| format!("monitoring threshold of {} violated: {limit} (since {})", self.model, since(limit))).collect();
         if lines.len() > NAMED {
             let more = lines.split_off(NAMED).len();
             lines.push(format!("and {more} more"));
@@ -93,7 +98,7 @@ impl Observation {
         (!lines.is_empty()).then(|| lines.join("\n"))
     }
 
-    /// Says what stands after it.
+    /// Computes the active, new and resolved violations from those that were active before this observation.
     fn follow(&mut self, mut standing: BTreeMap<String, String>) {
         let broken: Vec<String> = self.broken().map(|limit| limit.name.clone()).collect();
         let kept = self.limits.iter().map(|limit| &limit.name).filter(|name| !broken.contains(name));
@@ -111,12 +116,12 @@ pub struct History<'a> {
 }
 
 impl<'a> History<'a> {
-    /// Of the model of a name.
+    /// Opens the log of the model called `name`.
     pub fn of(shelf: &'a Shelf, name: &str) -> Self {
         Self { shelf, folder: format!("{FOLDER}/{name}") }
     }
 
-    /// Adds one, once; gives it as it is kept.
+    /// Appends an observation, unless a recent one has the same ID, and returns it as stored.
     pub async fn add(&self, mut observation: Observation) -> Result<Observation, Fault> {
         loop {
             let last = self.last().await?;
@@ -138,7 +143,7 @@ impl<'a> History<'a> {
         }
     }
 
-    /// The number of the last one; 0: there is none.
+    /// Returns the number of the latest observation, or 0 if there is none.
     pub async fn last(&self) -> Result<u64, Fault> {
         let mut last = self.hinted().await?;
         while self.shelf.bytes(&self.file(last + 1)).await?.is_some() {
@@ -147,12 +152,12 @@ impl<'a> History<'a> {
         Ok(last)
     }
 
-    /// The one of a number, unless it was cleaned away.
+    /// Returns the observation with this number, or `None` if it does not exist or was garbage collected.
     pub async fn get(&self, number: u64) -> Result<Option<Observation>, Fault> {
         self.shelf.read_versioned(&self.file(number)).await
     }
 
-    /// The newest ones, the oldest of them first.
+    /// Returns the latest `limit` observations, oldest first.
     pub async fn newest(&self, most: u64) -> Result<Vec<Observation>, Fault> {
         self.up_to(self.last().await?, most).await
     }
@@ -165,7 +170,8 @@ impl<'a> History<'a> {
         Ok(found)
     }
 
-    /// A number that is there, near the last: nobody has to list years of them.
+    /// Returns the number of an observation at or shortly before the end of the log. This hint avoids listing the
+    /// directory.
     pub(crate) async fn hinted(&self) -> Result<u64, Fault> {
         Ok(self.shelf.read(&self.hint()).await?.unwrap_or(0))
     }

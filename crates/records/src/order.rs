@@ -1,5 +1,7 @@
-//! What a client submits: a job, or a prediction with a model. Travels as JSON. What a job with a `predict` section or
-//! an existing model comes to is said here, for all who plan or run it.
+//! Job requests, which a client submits as JSON: a job to run, or a batch prediction with an existing model.
+//!
+//! This module also derives the jobs that a `predict` section or an existing model implies, so that planning and
+//! execution agree on them.
 
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::pipeline::Pipeline;
@@ -10,7 +12,7 @@ pub use crate::predict_request::Predict;
 pub use crate::registry::ModelId;
 use crate::registry::Record;
 
-/// An order to the cluster.
+/// A request that a client submits to the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Order {
@@ -23,20 +25,21 @@ pub enum Order {
     Predict(Predict),
 }
 
-/// A job with an existing model, as it was resolved when the job was accepted: aliases may move on afterwards.
+/// A job that uses an existing model. The model is resolved when the job is accepted, because aliases may change
+/// afterward.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Existing {
-    /// The job with what comes from the model's record.
+    /// The job, completed with the settings from the model's record.
     pub job: Job,
     /// The model.
     pub model: ModelId,
-    /// The job is one look at its rows, by its `monitor`.
+    /// Whether the job only monitors its rows, as its `monitor` section specifies.
     #[serde(default)]
     pub monitors: bool,
 }
 
 impl Existing {
-    /// The job with a model's tables, prepare and columns where it has none of its own.
+    /// Completes `job` with the model's tables, `prepare` query and column roles wherever it has none of its own.
     pub fn new(job: &Job, reference: &str, record: &Record, pipeline: &Pipeline) -> Self {
         let model = ModelId::of(reference, record);
         let (monitors, mut job) = (job.monitor.is_some() && job.predict.is_none(), with_model(job, &record.remembered_job()));
@@ -47,7 +50,7 @@ impl Existing {
         let mut existing = Self { job, model, monitors };
         let scores_only = monitors || (existing.job.predict.is_some() && !existing.evaluates());
         let labels = if scores_only { LabelUse::Optional } else { LabelUse::Required };
-        // A job with SQL of its own says itself how its tables are read and which rows it scores.
+        // A job with its own SQL determines how its tables are read and which rows it scores.
         let has_own_sql = !same_sql(&existing.job, &record.job);
         if monitors || !has_own_sql {
             let read = if has_own_sql { &[][..] } else { &record.tables[..] };
@@ -60,14 +63,16 @@ impl Existing {
         existing
     }
 
-    /// Whether the model is measured: the job asks for it, or for nothing else.
+    /// Returns whether the model is evaluated: the job requests evaluation, or requests nothing else.
     pub fn evaluates(&self) -> bool {
         let (asked, writes) = (self.job.evaluate != Evaluate::default(), self.job.write != Write::default());
         !self.monitors && (asked || (self.job.predict.is_none() && !writes))
     }
 
-    /// The job over those of the watched rows that have a label, if some may: one of their own, or one that a table of late
-    /// labels has for their key. A key with labels that differ has none. `prepared`: the columns of the watched rows.
+    /// Returns a job over the monitored rows that have a label, or `None` if no row can have one.
+    ///
+    /// A label comes from the row itself, or from a table of delayed labels that is joined by key. Keys with
+    /// conflicting labels are dropped. `prepared` lists the columns of the monitored rows.
     pub fn labelled(&self, prepared: &[&str]) -> Result<Option<Job>, JobError> {
         let (Some(monitor), Some(target)) = (&self.job.monitor, &self.job.columns.target) else { return Ok(None) };
         let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
@@ -83,8 +88,8 @@ impl Existing {
             None if prepared.contains(&target.as_str()) => format!("SELECT * FROM {PREPARED} WHERE {label} IS NOT NULL"),
             None => return Ok(None),
             Some(_) if key.is_empty() => {
-                return Err(JobError::at("monitor.labels", "labels are joined by key, and the model has none")
-                    .hint("name it: `columns: {key: …}`"));
+                return Err(JobError::at("monitor.labels", "labels are joined by key, but the model has no key column")
+                    .hint("specify one with `columns: {key: …}`"));
             }
             Some(labels) => {
                 let own: Vec<String> =
@@ -100,7 +105,7 @@ impl Existing {
 }
 
 impl Order {
-    /// Pins `$now`: the time of acceptance is a parameter like any other from here on.
+    /// Fixes `$now` to the time at which the request is accepted. From then on it is an ordinary parameter.
     #[must_use]
     pub fn with_now(mut self, now_ns: i64) -> Self {
         match &mut self {
@@ -110,8 +115,9 @@ impl Order {
         self
     }
 
-    /// Whether it is an earlier order, given once more. A newer program may have newer rules for tables; they alone make no other
-    /// order.
+    /// Returns whether this request is a resubmission of `earlier`.
+    ///
+    /// Differences that are due only to a newer release, such as newer rules for reading tables, are ignored.
     pub fn repeats(&self, earlier: &Order) -> bool {
         let mut again = self.clone();
         for (table, old) in again.tables().zip(earlier.clone().tables()) {
@@ -141,7 +147,7 @@ impl Order {
         }
     }
 
-    /// All tables that it names.
+    /// Returns every table in the request.
     fn tables(&mut self) -> impl Iterator<Item = &mut Table> {
         let job = match self {
             Order::Run { job } => job,
@@ -151,7 +157,7 @@ impl Order {
         job.tables.iter_mut().chain(scored)
     }
 
-    /// The job that says what to read.
+    /// Returns the job that defines the input.
     pub fn job(&self) -> &Job {
         match self {
             Order::Run { job } => job,
@@ -166,8 +172,10 @@ pub fn pin_now(job: &mut Job, now_ns: i64) {
     job.params.entry("now".to_owned()).or_insert(Param::Timestamp(text));
 }
 
-/// Entries of the job override those of the model by name. Tables that the model does not know stand before its own,
-/// views after them, since a view sees what stands before it.
+/// Merges `job` with the job that trained its model. Entries of `job` override the model's by name.
+///
+/// New tables are placed before the model's tables and new views after them, because a view can refer only to earlier
+/// entries.
 fn with_model(job: &Job, model: &Job) -> Job {
     let (mut fresh, mut views) = (Vec::new(), Vec::new());
     let mut tables = model.tables.clone();
@@ -179,7 +187,7 @@ fn with_model(job: &Job, model: &Job) -> Job {
         }
     }
     let mut params = model.params.clone();
-    // The time of training is not the time of scoring.
+    // Do not inherit `$now` from training.
     params.remove("now");
     params.extend(job.params.clone());
     Job {
@@ -224,10 +232,12 @@ fn roles(own: &Roles, model: &Roles) -> Roles {
     }
 }
 
-/// Name of the view that `predict.where` looks at where `prepare` makes the rows; no table of a user has it.
+/// The name of the view of the prepared rows, which `predict.where` filters. No user table can have this name.
 const PREPARED: &str = "prepared";
 
-/// The order that the `predict` section of a job stands for. The condition must have been checked to be one.
+/// Builds the prediction request for a job's `predict` section.
+///
+/// The caller must have validated that `where` is a single predicate, because it is inserted into SQL.
 pub fn of_section(job: &Job, section: &PredictSection, model: ModelId) -> Result<Predict, JobError> {
     Ok(Predict {
         job: scored(job, section)?,
@@ -244,13 +254,16 @@ pub fn of_section(job: &Job, section: &PredictSection, model: ModelId) -> Result
     })
 }
 
-/// Who may replace a folder that a section of a job writes: the same section of a job of the same name.
+/// Returns the owner of the output of a job's section. Only the same section of a job with the same name may replace
+/// it.
 pub fn writer(job: &Job, section: &str) -> String {
     format!("{section} of job {}", job.name)
 }
 
-/// The job's own views and `prepare` over the tables of the section, narrowed to its rows; nothing is checked, split or
-/// trained.
+/// Returns the job that prepares the rows for a `predict` section.
+///
+/// It applies the job's views and `prepare` query to the section's tables, and then the section's filter. It has no
+/// checks, split or training.
 fn scored(job: &Job, section: &PredictSection) -> Result<Job, JobError> {
     let mut scored = scoring(job);
     for table in &section.tables {
@@ -269,7 +282,7 @@ fn scored(job: &Job, section: &PredictSection) -> Result<Job, JobError> {
         input.labels = if has_new_rows { LabelUse::Optional } else { LabelUse::Required };
         input.keep.clone_from(&section.keep);
         if section.filter.is_some() && has_new_rows {
-            // The condition is applied on top of the model's query, and so is never taken for a filter on the label.
+            // The predicate is applied on top of the model's query, so it is never mistaken for a filter on the label.
             scored.prepare = Some(input.query.clone());
             input.keep.extend(job.columns.target.clone());
         }
@@ -298,7 +311,7 @@ fn scored(job: &Job, section: &PredictSection) -> Result<Job, JobError> {
     Ok(scored)
 }
 
-/// The job with nothing left but what prepares rows.
+/// Returns a copy of the job that only prepares rows.
 pub fn scoring(job: &Job) -> Job {
     Job {
         model: None,
@@ -311,7 +324,7 @@ pub fn scoring(job: &Job) -> Job {
         publish: None,
         predict: None,
         write: Write::default(),
-        // A score depends on its row alone: rows need not be brought together.
+        // Each row is scored independently, so rows need not be grouped by ranking query.
         columns: Roles { query: None, ..job.columns.clone() },
         ..job.clone()
     }
@@ -319,12 +332,12 @@ pub fn scoring(job: &Job) -> Job {
 
 fn unknown(path: &str, name: &str, job: &Job) -> JobError {
     let known: Vec<&str> = job.tables.iter().map(|t| t.name.as_str()).collect();
-    JobError::at(path, format!("there is no table `{name}`")).hint(format!("known tables: {}", known.join(", ")))
+    JobError::at(path, format!("unknown table `{name}`")).hint(format!("known tables: {}", known.join(", ")))
 }
 
-/// Where an error of planning the rows of a section stands in the job file.
+/// Maps an error from planning the input of a `predict` section to its position in the job file.
 pub fn in_section(section: &PredictSection, error: JobError) -> JobError {
-    // `prepare[3:14]`: the error names a line and column of the text that stands at the path.
+    // A path such as `prepare[3:14]` includes a line and column within the value at that path.
     let (whole, inside) = match error.path.rsplit_once('[') {
         Some((whole, inside)) if inside.contains(':') => (whole, inside.strip_suffix(']').and_then(|at| at.split_once(':'))),
         _ => (error.path.as_str(), None),
@@ -334,12 +347,12 @@ pub fn in_section(section: &PredictSection, error: JobError) -> JobError {
         let line = |line: &str| line.parse::<usize>().ok()?.checked_sub(lines_before).filter(|line| *line > 0);
         inside.and_then(|(l, column)| Some(format!("{path}[{}:{column}]", line(l)?))).unwrap_or_else(|| path.to_owned())
     };
-    // What was right for the job itself is wrong for its predictions alone.
+    // The job itself planned successfully, so the error is specific to the tables of `predict`.
     let message = format!("with the tables of `predict`: {}", error.message);
     let (path, message) = match whole {
         _ if section.tables.iter().any(|t| of_table(&t.name)) => (format!("predict.{}", error.path), error.message),
         _ if of_table(PREPARED) => (at("prepare", 0), message),
-        // `scored` writes the condition from the second line on.
+        // `prediction_input_job` puts the predicate on the second line of the query.
         "prepare" if section.filter.is_some() => (at("predict.where", 1), error.message),
         "prepare" if section.from.is_some() => ("predict.from".to_owned(), error.message),
         _ => (error.path, message),
@@ -394,7 +407,7 @@ mod tests {
         assert_eq!(last.prepare, from.prepare);
         for wrong in [json!({"to": "/out", "from": "nothing"}), json!({"to": "/out", "tables": [{"name": "row", "path": "/x"}]})]
         {
-            assert!(scored(&job(json!({})), &section(wrong)).unwrap_err().message.starts_with("there is no table"));
+            assert!(scored(&job(json!({})), &section(wrong)).unwrap_err().message.starts_with("unknown table"));
         }
     }
 
@@ -408,7 +421,7 @@ mod tests {
         assert_eq!(at("tables.rows.csv"), "predict.tables.rows.csv");
         assert_eq!(at("tables.both.sql"), "tables.both.sql");
         assert_eq!((at("tables.prepared.sql").as_str(), at("prepare").as_str()), ("prepare", "predict.where"));
-        // With the place inside the text, which begins a line later than the condition does.
+        // Positions in the generated query are one line later than in the predicate.
         assert_eq!(
             (at("tables.prepared.sql[2:5]").as_str(), at("prepare[3:14]").as_str()),
             ("prepare[2:5]", "predict.where[2:14]")

@@ -1,5 +1,7 @@
-//! Result files that appear together: workers write them out of sight, then they are all put where they belong. What is there
-//! already is replaced only if the same job wrote it, or stays beside them.
+//! Output commit protocols.
+//!
+//! Workers write result files to a staging directory, and the driver then commits them together. Existing output is
+//! replaced only if the same job wrote it. In append mode it is retained.
 
 mod delta;
 mod folder;
@@ -15,67 +17,67 @@ use sheaf_job::{Format, JobError, Mode};
 
 use crate::fault::{Fault, Kind};
 
-/// Name of the file that tells about the others.
+/// The name of the commit marker, which lists the files of an output.
 const MARKER: &str = "_sheaf.json";
 
-/// Whether a file of a folder tells about others: the one of whoever replaced it, or those of runs that added to it.
+/// Returns whether a file is a commit marker: `_sheaf.json` from an overwrite, or `_sheaf-TOKEN.json` from an append.
 fn is_marker(name: &str) -> bool {
     name.starts_with("_sheaf") && name.ends_with(".json") && !name.contains('/')
 }
 
-/// What stands in the marker file of a written folder.
+/// The content of a commit marker.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Marker {
-    /// The experiment that wrote it: only the same one may replace it.
+    /// The owner of the output. Only the same owner may replace it.
     pub writer: String,
-    /// The run of it that wrote it.
+    /// The ID of the run that wrote the output.
     #[serde(default)]
     pub token: String,
-    /// Rows written.
+    /// The number of rows written.
     pub rows: u64,
-    /// Files, in order.
+    /// The names of the files, in order.
     pub files: Vec<String>,
 }
 
-/// A file that was written into the staging folder of an [`Output`].
+/// A file that was written to the staging directory of an [`OutputCommitter`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct StagedFile {
-    /// Its name in the folder.
+    /// The file's name in the staging directory.
     pub name: String,
     /// The number of rows.
     pub rows: u64,
-    /// Its entry in the log, if it goes into a Delta table.
+    /// The file's entry in the Delta log, if the output is a Delta table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delta: Option<FileDescription>,
 }
 
-/// Where results go, and whose they are.
+/// The destination of an output, and its owner.
 #[derive(Debug, Clone)]
 pub struct Target {
-    /// Folder of this machine or in an object store.
+    /// The output directory, which is local or in an object store.
     pub to: String,
-    /// What becomes of rows that are there.
+    /// The write mode, which determines what happens to existing rows.
     pub mode: Mode,
-    /// What a folder becomes that is not there yet; absent: one of Parquet files.
+    /// The format of an output that does not exist yet. The default is a directory of Parquet files.
     pub format: Option<Format>,
-    /// The experiment that writes.
+    /// The owner of the output, such as `predict of job NAME`.
     pub writer: String,
-    /// The run of it.
+    /// The ID of this run.
     pub token: String,
 }
 
-/// Results that are being written.
+/// An output that is being written and has not been committed yet.
 #[derive(Debug)]
 pub enum Output {
-    /// A folder of this machine that is replaced by one move.
+    /// A local directory that is replaced by a rename.
     Folder(folder::Folder),
-    /// Files that are put into a folder or an object store one by one.
+    /// Files that are copied one by one into a directory or an object store.
     Objects(objects::Objects),
-    /// A version of a Delta table.
+    /// A new version of a Delta table.
     Delta(delta::Version),
 }
 
-/// How files get where they belong.
+/// The protocol by which files are committed.
 enum Way {
     Folder,
     Objects,
@@ -83,7 +85,7 @@ enum Way {
 }
 
 impl Target {
-    /// Object stores know no folder that one move replaces, and whoever appends does not replace.
+    /// Chooses the commit protocol. A directory rename is possible neither in an object store nor when appending.
     async fn way(&self, stores: &Stores) -> Result<Way, Fault> {
         stores.check_written(&self.to).map_err(refused)?;
         Ok(match (self.mode, is_remote(&self.to)) {
@@ -94,7 +96,7 @@ impl Target {
         })
     }
 
-    /// Whether [`Target::open`] would refuse. Nothing is made.
+    /// Returns the error that [`OutputTarget::open`] would return, without creating anything.
     pub async fn check(&self, stores: &Stores) -> Result<(), Fault> {
         match self.way(stores).await? {
             Way::Folder => folder::check(stores, self),
@@ -108,8 +110,10 @@ impl Target {
         Ok(matches!(self.way(stores).await?, Way::Delta))
     }
 
-    /// Rejects, at planning, columns that a Delta table cannot take. `is_complete` says that the rows have no other columns. A
-    /// column of the null type stands for one whose type is not known yet.
+    /// Checks during planning that a Delta table can store these columns.
+    ///
+    /// `is_complete` means that the rows have no other columns. A column of the null type is a placeholder for one
+    /// whose type is not known yet.
     pub async fn check_columns(&self, stores: &Stores, columns: SchemaRef, is_complete: bool) -> Result<(), Fault> {
         match self.way(stores).await? {
             Way::Delta => delta::check_columns(stores, self, columns, is_complete).await,
@@ -117,7 +121,7 @@ impl Target {
         }
     }
 
-    /// Prepares to write; refuses a place that may not be written, and to replace what someone else wrote.
+    /// Starts writing. Fails if the location is not allowed, or if it would replace another owner's output.
     pub async fn open(&self, stores: &Stores) -> Result<Output, Fault> {
         Ok(match self.way(stores).await? {
             Way::Folder => Output::Folder(folder::Folder::open(stores, self)?),
@@ -126,7 +130,7 @@ impl Target {
         })
     }
 
-    /// Where this very run has written already, and how many rows, if it got so far before it broke off.
+    /// Returns the location and row count of the output if this run committed it before it was interrupted.
     pub async fn written(&self, stores: &Stores) -> Result<Option<(String, u64)>, Fault> {
         match self.way(stores).await? {
             Way::Folder => folder::written(stores, self),
@@ -137,7 +141,8 @@ impl Target {
 }
 
 impl Output {
-    /// Returns the layout that the files must be written with if they go into a Delta table, or rejects the rows' schema.
+    /// Returns the layout that the files must have if the output is a Delta table. Fails if the schema does not fit the
+    /// table.
     pub async fn plan_layout(&mut self, rows: SchemaRef) -> Result<Option<DeltaLayout>, Fault> {
         match self {
             Self::Delta(version) => version.plan_layout(rows).await.map(Some),
@@ -145,7 +150,7 @@ impl Output {
         }
     }
 
-    /// Where workers write the files before they appear.
+    /// Returns the staging directory, to which workers write the files.
     pub fn staging(&self) -> String {
         match self {
             Self::Folder(folder) => folder.staging().to_string_lossy().into_owned(),
@@ -165,10 +170,10 @@ impl Output {
         }
     }
 
-    /// Removes what was written so far, after a failure.
+    /// Removes the staged files after a failure.
     pub async fn discard(self) {
         match self {
-            // It goes with its value.
+            // Dropping the committer removes its staging directory.
             Self::Folder(_) => {}
             Self::Objects(objects) => objects.discard().await,
             Self::Delta(version) => version.discard().await,
@@ -176,7 +181,7 @@ impl Output {
     }
 }
 
-/// A place that may not be written, as an error of the job.
+/// Converts a denied location to an error in the job file. Other errors keep their kind.
 fn refused(error: DataError) -> Fault {
     match error {
         DataError::Denied { location, reason, remedy } => {
@@ -187,9 +192,9 @@ fn refused(error: DataError) -> Fault {
     }
 }
 
-/// Refuses to replace what `target` holds.
+/// Returns the error for an existing output that must not be replaced.
 fn not_replaced(target: &str, why: &str) -> Fault {
-    Fault::new(Kind::Job, format!("{target} is not replaced: {why}; name another folder"))
+    Fault::new(Kind::Job, format!("cannot overwrite {target}: {why}; choose another output directory"))
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
-//! A model as one file that another registry takes in whole: its record, and the documents that it names as they are stored, so
-//! that their hashes stay.
+//! Portable model files, for copying a model between registries.
+//!
+//! A file holds the model's record and the documents that it references. The documents are copied verbatim, so that
+//! their hashes do not change.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,7 @@ use crate::documents::Documents;
 use crate::fault::{Fault, Kind};
 use crate::registry::Record;
 
-/// How a file begins.
+/// The bytes that every portable model file starts with.
 pub const BEGIN: &[u8] = b"{\"sheaf_model\":";
 /// Version of the format.
 const FORMAT: u32 = 1;
@@ -19,44 +21,44 @@ const FORMAT: u32 = 1;
 struct Portable {
     sheaf_model: u32,
     record: Record,
-    /// Texts by their hashes.
+    /// The content of each document, by hash.
     documents: BTreeMap<String, String>,
 }
 
-/// The file of a model.
+/// Serializes a model as a portable file.
 ///
 /// # Errors
-/// A document cannot be read.
+/// Returns an error if a document cannot be read.
 pub async fn pack(record: &Record, documents: &Documents) -> Result<Vec<u8>, Fault> {
     let mut texts = BTreeMap::new();
     for hash in std::iter::once(&record.artifact).chain(&record.training_profile) {
         let bytes = documents.get_bytes(hash).await?;
-        let text = String::from_utf8(bytes.to_vec()).map_err(|_| Fault::internal(format!("document {hash} is no text")))?;
+        let text = String::from_utf8(bytes.to_vec()).map_err(|_| Fault::internal(format!("document {hash} is not valid UTF-8")))?;
         texts.insert(hash.clone(), text);
     }
-    // Its place in this registry, and files that lie beside it there, are none of the next one's.
+    // The name, version and exported files belong to this registry, so they are not copied.
     let record = Record { name: None, version: None, exports: BTreeMap::new(), ..record.clone() };
     let packed = Portable { sheaf_model: FORMAT, record, documents: texts };
-    serde_json::to_vec(&packed).map_err(|e| Fault::internal(format!("write the model: {e}")))
+    serde_json::to_vec(&packed).map_err(|e| Fault::internal(format!("failed to serialize the model: {e}")))
 }
 
-/// Stores the documents of a file; gives the record, which is still to be published.
+/// Stores the documents of a portable file and returns its record, which the caller then publishes.
 ///
 /// # Errors
-/// The file is damaged or of a later version, or the store fails.
+/// Returns an error if the file is corrupt or has an unsupported version, or if the store fails.
 pub async fn unpack(bytes: &[u8], documents: &Documents) -> Result<Record, Fault> {
-    let damaged = |what: String| Fault::new(Kind::Data, format!("the file is damaged or cut off: {what}"));
+    let damaged = |what: String| Fault::new(Kind::Data, format!("the file is corrupt or truncated: {what}"));
     let packed: Portable = serde_json::from_slice(bytes).map_err(|e| damaged(e.to_string()))?;
     if packed.sheaf_model != FORMAT {
-        let message = format!("the file has format {}; this program reads format {FORMAT}: use a newer one", packed.sheaf_model);
+        let message = format!("the file has format version {}, but this release reads only version {FORMAT}; upgrade Sheaf", packed.sheaf_model);
         return Err(Fault::new(Kind::Data, message));
     }
     for hash in std::iter::once(&packed.record.artifact).chain(&packed.record.training_profile) {
-        let text = packed.documents.get(hash).ok_or_else(|| damaged(format!("document {hash} is not there")))?;
+        let text = packed.documents.get(hash).ok_or_else(|| damaged(format!("document {hash} is missing")))?;
         let bytes = Bytes::from(text.clone().into_bytes());
         let found = crate::canonical::hash_bytes(&bytes);
         if found != *hash {
-            return Err(damaged(format!("document {hash} has another content")));
+            return Err(damaged(format!("document {hash} does not match its hash")));
         }
         documents.put_bytes(hash, bytes).await?;
     }

@@ -5,46 +5,46 @@ use sheaf_job::{Details, Format, Job, Mode};
 
 use crate::output::Target;
 
-/// Scores rows with a model and writes them to Parquet.
+/// A request to score rows with a model and write the predictions as Parquet.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Predict {
-    /// The model's own tables (some replaced), prepare, params and roles; nothing trains.
+    /// The model's tables (some of them replaced), `prepare` query, parameters and column roles. Nothing is trained.
     pub job: Job,
-    /// Content hash of the model.
+    /// The model hash.
     pub model: String,
     /// Hash of its artifact document.
     pub artifact: String,
-    /// How the user named it.
+    /// The model reference as the user wrote it.
     pub reference: String,
-    /// Folder to write, here or in an object store.
+    /// The output directory, which is local or in an object store.
     pub to: String,
-    /// What becomes of rows that are there.
+    /// The write mode, which determines what happens to existing rows.
     #[serde(default, skip_serializing_if = "Mode::is_default")]
     pub mode: Mode,
-    /// What the folder becomes that is not there yet; absent: one of Parquet files.
+    /// The format of an output that does not exist yet. The default is a directory of Parquet files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<Format>,
-    /// Prepared columns carried along beside the key.
+    /// The prepared columns that are copied to the output in addition to the key.
     pub keep: Vec<String>,
-    /// Who may replace the folder, where it is not whoever scores with the same model.
+    /// The owner that may later replace the output. The default is any prediction with a model of the same name.
     #[serde(default)]
     pub writer: Option<String>,
-    /// What is written beside the predictions.
+    /// The additional columns that are written with the predictions.
     #[serde(default)]
     pub details: Details,
-    /// The model by a reference that does not move, if the rows are watched by the job's `monitor`.
+    /// An immutable reference to the model, if the job's `monitor` section monitors the scored rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watched: Option<String>,
 }
 
 impl Predict {
-    /// Who may replace the folder.
+    /// Returns the owner that may later replace the output.
     pub fn writer(&self) -> String {
         let of_model = || format!("predict {}", self.reference.split('@').next().unwrap_or(&self.reference));
         self.writer.clone().unwrap_or_else(of_model)
     }
 
-    /// Where a run writes to.
+    /// Returns the output target of the run that `token` identifies.
     pub fn target(&self, token: String) -> Target {
         Target { to: self.to.clone(), mode: self.mode, format: self.format, writer: self.writer(), token }
     }

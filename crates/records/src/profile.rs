@@ -1,29 +1,34 @@
-//! What a model was trained on and what it predicts for that, as a document beside it: later rows are compared with it.
-//! It is no part of the model and not in its hash.
+//! The training profile: the distributions of a model's training data and predictions, used as the baseline for drift
+//! detection.
+//!
+//! The profile is a separate document, and is not part of the model hash.
 
 use serde::{Deserialize, Serialize};
 use sheaf_learn::statistics::profile::{ColumnProfile, PROBABILITIES};
 
-/// Version of the document.
+/// The version of the document format.
 pub const FORMAT: u32 = 1;
 
-/// The document that [`crate::registry::Record::training_profile`] names.
+/// The document that a model record's `training_profile` field refers to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainingProfile {
-    /// Version of the document, [`FORMAT`].
+    /// The version of the document format, [`FORMAT`].
     pub format: u32,
-    /// Probabilities of the quantiles.
+    /// The probabilities at which quantiles were computed.
     pub probabilities: Vec<f64>,
-    /// Prepared columns over all training rows. Columns that identify rows are there if they are numbers; texts that are no
-    /// features are not.
+    /// The profiles of the prepared columns over all training rows.
+    ///
+    /// Numeric key columns are included. String columns that are not features are excluded.
     pub columns: Vec<ColumnProfile>,
-    /// Predictions for training rows, all of them or drawn ones (`rows` says how many): `prediction`, and the probability of
-    /// the positive class or of each, under the names that scored rows have.
+    /// The profiles of the predictions for all training rows or a sample of them (`rows` gives the number).
+    ///
+    /// They cover `prediction` and the probability of the positive class or of each class, under the column names of
+    /// scored output.
     pub predictions: Vec<ColumnProfile>,
 }
 
 impl TrainingProfile {
-    /// A profile of this build.
+    /// Creates a profile in the current format.
     pub fn new(columns: Vec<ColumnProfile>, predictions: Vec<ColumnProfile>) -> Self {
         Self { format: FORMAT, probabilities: PROBABILITIES.to_vec(), columns, predictions }
     }

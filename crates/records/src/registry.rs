@@ -1,8 +1,11 @@
-//! The registry: `models/NAME/000003.json`, written if absent, is the readable truth, so that models
-//! can be listed and used without a coordinator. A model that was not published stays under its job.
+//! The model registry.
 //!
-//! A job publishes once, through any failure: before it writes a version it notes under its own id which
-//! one that will be, and whoever goes on with the job looks there first.
+//! Each version is a JSON file such as `models/NAME/000003.json`, written with put-if-absent. These files are the
+//! source of truth, so models can be listed and used without a coordinator. An unpublished model is stored in its job's
+//! directory.
+//!
+//! A job publishes exactly once, even across crashes. Before it writes a version, it records that version number under
+//! its own ID, and a resumed job checks this claim first.
 
 mod aliases;
 
@@ -27,70 +30,75 @@ use crate::shelf::Shelf;
 use crate::versioned::VersionedRecord;
 pub use aliases::{Change, Reason, before};
 
-/// How a model came to be, and where it is.
+/// The metadata of a model: its lineage, its results and the hash of its artifact.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Record {
-    /// Registry name; absent: not published.
+    /// The name in the registry, or `None` if the model is not published.
     pub name: Option<String>,
-    /// Version, from 1; absent: not published.
+    /// The version, starting at 1, or `None` if the model is not published.
     pub version: Option<u32>,
     /// The model hash.
     pub sha256: String,
     /// Hash of the artifact document.
     pub artifact: String,
-    /// The job that made it.
+    /// The ID of the job that produced the model.
     pub job_id: String,
-    /// When, RFC 3339 UTC.
+    /// The creation time, as RFC 3339 in UTC.
     pub created: String,
-    /// The job itself.
+    /// The job's definition.
     pub job: Job,
     /// Fingerprint of the pinned data and its layout.
     pub data_fingerprint: String,
-    /// Version of the arithmetic.
+    /// The numeric version that produced the model.
     pub numeric_version: u32,
-    /// Version of the program.
+    /// The Sheaf release that produced the model.
     pub code_version: String,
-    /// Everything the result object says (metrics, rows, checks, training …).
+    /// The job's result object, with metrics, row counts, checks and training statistics.
     pub result: JobResult,
     /// Intercept on the raw scale of the features, for linear models.
     pub intercept: Option<f64>,
     /// Coefficients on the raw scale of the features, for linear models.
     pub coefficients: Option<BTreeMap<String, f64>>,
-    /// What each feature counts for, for models of trees.
+    /// Feature importances, for tree models.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub importances: Option<BTreeMap<String, Importance>>,
-    /// Centres of clusters on the raw scale of the features, the largest cluster first.
+    /// Cluster centers on the raw scale of the features, largest cluster first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub centres: Option<Vec<BTreeMap<String, f64>>>,
-    /// The model that training went on from.
+    /// The model that training was warm-started from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warm_start: Option<ModelId>,
-    /// Where the model was trained, if that was not here.
+    /// The provenance of an imported model.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub imported: Option<Origin>,
-    /// The model in formats of others, by the format's name.
+    /// The exported files, by format name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exports: BTreeMap<String, Export>,
-    /// How the tables were read that the training rows come from. Models of before have none: theirs are read by the first
-    /// rules, and types are taken from each file anew.
+    /// The reader settings and column types of the training tables.
+    ///
+    /// Older models have none. Their tables are read with the first version of the rules, and types are inferred from
+    /// each file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<TableReading>,
-    /// Hash of the document that describes the training rows and what the model predicts for them ([`crate::profile`]).
+    /// The hash of the training profile document ([`crate::profile`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub training_profile: Option<String>,
 }
 
 impl Record {
-    /// A reference that always leads to it: `NAME@VERSION`, or its job.
+    /// Returns an immutable reference to the model: `NAME@VERSION`, or its job ID if it is not published.
     pub fn pinned(&self) -> String {
         ModelId::of(&self.job_id, self).pinned()
     }
 
-    /// Whether nobody could tell it at work from another: the same hash, rows read, prepared and watched alike, and its exports.
+    /// Returns whether this model can replace `other` in production.
+    ///
+    /// That requires the same model hash, the same settings for reading, preparing and monitoring rows, and every
+    /// export of `other`.
     fn stands_for(&self, other: &Record) -> bool {
         let at_work = |record: &Record| {
             let Job { mut params, mut tables, prepare, columns, monitor, .. } = record.remembered_job();
-            // The only table is always replaced; one of several may stay where it is.
+            // Scoring always replaces the path of a single table. With several tables, some may keep their paths.
             if tables.iter().filter(|table| table.sql.is_none()).count() == 1 {
                 tables.iter_mut().for_each(|table| table.path.clear());
             }
@@ -104,35 +112,36 @@ impl Record {
             && at_work(self) == at_work(other)
     }
 
-    /// The job, its tables with what training found: files that take their places are read as theirs were.
+    /// Returns the job with the table settings that training inferred, so that new files are read like the training
+    /// files.
     pub fn remembered_job(&self) -> Job {
         reading::remembered(self.job.clone(), &self.tables)
     }
 
-    /// The rules by which files for the model are read.
+    /// Returns the version of the rules for reading the model's input files.
     pub fn rules(&self) -> Rules {
         self.tables.first().map_or(Rules::FIRST, |table| table.reading)
     }
 }
 
-/// A file that holds a model in a format of others.
+/// A file that holds a model in another format, such as ONNX.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Export {
-    /// Where it is, below the registry's base.
+    /// The path of the file, relative to the store.
     pub file: String,
-    /// Its size.
+    /// The size of the file.
     pub bytes: u64,
-    /// Hash of its content.
+    /// The SHA-256 of the file.
     pub sha256: String,
 }
 
-/// Why a model reference does not lead to a model.
+/// An error from resolving a model reference or accessing the registry.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     /// There is no such model, version or alias.
     #[error("{0}")]
     NotFound(String),
-    /// The reference is no reference.
+    /// The reference is malformed.
     #[error("{0}")]
     Usage(String),
     /// The store failed.
@@ -141,7 +150,7 @@ pub enum RegistryError {
 }
 
 impl RegistryError {
-    /// The exit code that it ends the program with.
+    /// Returns the exit code for this error.
     pub fn exit(&self) -> Exit {
         match self {
             RegistryError::NotFound(_) => Exit::NotFound,
@@ -173,31 +182,33 @@ struct Claim {
     version: u32,
 }
 
-/// The registry of one store; cheap to clone.
+/// The model registry of one store. It is cheap to clone.
 #[derive(Clone)]
 pub struct Registry {
     shelf: Shelf,
 }
 
 impl Registry {
-    /// The registry below `base`.
+    /// Opens the registry under `base`.
     pub fn new(stores: Stores, base: impl Into<String>) -> Self {
         Self { shelf: Shelf { stores, base: base.into() } }
     }
 
-    /// The documents of its store.
+    /// Returns the document store at the same location.
     pub fn documents(&self) -> Documents {
         Documents::new(self.shelf.stores.clone(), &self.shelf.base)
     }
 
-    /// The files of its store.
+    /// Returns the underlying JSON store.
     pub fn shelf(&self) -> &Shelf {
         &self.shelf
     }
 
-    /// Publishes under the next free version; gives the record as written. Two publishers never get the
-    /// same version, since a record is only written if absent, and a job that publishes again, as after a
-    /// crash, gets what it has published already. A model that is there keeps its version, and is the latest again.
+    /// Publishes a model under the next free version and returns the stored record.
+    ///
+    /// Concurrent publishers never get the same version, because records are written with put-if-absent. A job that
+    /// publishes again, for example after a crash, gets the record that it already published. If an equivalent model
+    /// exists, it keeps its version and becomes the latest again.
     pub async fn publish(&self, name: &str, record: Record) -> Result<Record, RegistryError> {
         let claim_file = format!("jobs/{}/published.json", record.job_id);
         let earlier: Option<Claim> = self.shelf.read(&claim_file).await?;
@@ -219,7 +230,8 @@ impl Registry {
             if self.shelf.create(&version_file(name, version), &VersionedRecord::new(&record)).await? {
                 return Ok(record);
             }
-            // Ours, if a crash or a store that answered late lies between; else another job's.
+            // The version exists. It is ours if an earlier attempt crashed or the store responded late. Otherwise
+            // another job took it.
             let there: Option<Record> = self.shelf.read_versioned(&version_file(name, version)).await?;
             if let Some(there) = there.filter(|there| there.job_id == record.job_id || there.stands_for(&record)) {
                 return Ok(there);
@@ -228,20 +240,21 @@ impl Registry {
         }
     }
 
-    /// The newest of some versions that is this model.
+    /// Returns the newest of `versions` that is equivalent to `record`.
     async fn same(&self, name: &str, versions: &[u32], record: &Record) -> Option<Record> {
         for version in versions.iter().rev() {
             match self.shelf.read_versioned::<Record>(&version_file(name, *version)).await {
                 Ok(Some(there)) if there.stands_for(record) => return Some(there),
                 Ok(_) => {}
-                Err(error) => tracing::warn!(name, version, %error, "a version that cannot be read is not compared"),
+                Err(error) => tracing::warn!(name, version, %error, "skipping an unreadable model version in the search for duplicates"),
             }
         }
         None
     }
 
-    /// Writes a model in a format of others beside the versions of `name`, before there is a record that points to it.
-    /// The file is called by its content: written again, as after a crash, it is the same.
+    /// Stores an exported model in the directory of `name`, before any record refers to it.
+    ///
+    /// The file is named after its content hash, so writing it again after a crash is harmless.
     pub async fn export(&self, name: &str, format: &str, bytes: Bytes) -> Result<Export, RegistryError> {
         let sha256 = hash_bytes(&bytes);
         let file = format!("models/{name}/{}.{format}", &sha256[..16]);
@@ -250,24 +263,24 @@ impl Registry {
         Ok(export)
     }
 
-    /// Keeps a model with its job: readable as `JOB`.
+    /// Stores a record in its job's directory, where the job ID resolves to it.
     pub async fn keep(&self, record: &Record) -> Result<(), RegistryError> {
         Ok(self.shelf.write(&format!("jobs/{}/model.json", record.job_id), &VersionedRecord::new(record)).await?)
     }
 
-    /// Versions of a model, ascending.
+    /// Returns the versions of a model in ascending order.
     pub async fn versions(&self, name: &str) -> Result<Vec<u32>, RegistryError> {
         Ok(self.shelf.numbered(&format!("models/{name}"), "").await?)
     }
 
-    /// Names of all models.
+    /// Returns the names of all models.
     pub async fn names(&self) -> Result<Vec<String>, RegistryError> {
         let files = self.shelf.list("models").await?;
         let names: BTreeSet<&str> = files.iter().filter_map(|file| Some(file.name.split_once('/')?.0)).collect();
         Ok(names.into_iter().map(str::to_owned).collect())
     }
 
-    /// Every version of every model, by name, then version.
+    /// Returns every version of every model, sorted by name and then by version.
     pub async fn list(&self) -> Result<Vec<Record>, RegistryError> {
         let mut all = Vec::new();
         for name in self.names().await? {
@@ -278,7 +291,7 @@ impl Registry {
         Ok(all)
     }
 
-    /// The record of `name@version`, `name@alias`, `name@latest`, `name` (latest) or a job id.
+    /// Returns the record for `name@version`, `name@alias`, `name@latest`, `name` (the latest version) or a job ID.
     pub async fn resolve(&self, reference: &str) -> Result<Record, RegistryError> {
         let Some(version) = self.version_of(reference).await? else { return self.of_job(reference).await };
         let name = name_of(reference);
@@ -291,12 +304,12 @@ impl Registry {
         )))
     }
 
-    /// The version that a reference means now; `None` where no model has its name.
+    /// Returns the version that a reference currently points to, or `None` if no model has that name.
     pub async fn version_of(&self, reference: &str) -> Result<Option<u32>, RegistryError> {
         let (name, wanted) = reference.split_once('@').unwrap_or((reference, "latest"));
         if name.is_empty() || wanted.is_empty() || !reference.chars().all(|c| c.is_ascii_alphanumeric() || "@._-".contains(c)) {
             return Err(RegistryError::Usage(format!(
-                "`{reference}` is not a model; write NAME@VERSION, NAME@ALIAS or NAME@latest"
+                "`{reference}` is not a model reference; use NAME@VERSION, NAME@ALIAS or NAME@latest"
             )));
         }
         let versions = self.versions(name).await?;
@@ -305,7 +318,7 @@ impl Registry {
             Ok(version) => version,
             Err(_) if wanted == "latest" => self.shelf.read(&latest_file(name, last)).await?.unwrap_or(last),
             Err(_) => *self.aliases(name).await?.get(wanted).ok_or_else(|| {
-                RegistryError::NotFound(format!("model `{name}` has no alias `{wanted}`; its versions are {}", spans(&versions)))
+                RegistryError::NotFound(format!("model `{name}` has no alias `{wanted}`; it has {}", spans(&versions)))
             })?,
         };
         Ok(Some(version))
@@ -322,7 +335,7 @@ impl Registry {
     }
 }
 
-/// What stands before the `@` of a reference.
+/// Returns the model name in a reference, which is the part before any `@`.
 pub fn name_of(reference: &str) -> &str {
     reference.split_once('@').map_or(reference, |(name, _)| name)
 }
@@ -331,7 +344,8 @@ pub(crate) fn version_file(name: &str, version: u32) -> String {
     format!("models/{name}/{version:06}.json")
 }
 
-/// Names the version that was published again while `last` was the highest.
+/// Returns the path of the file that overrides `latest` when an existing version is published again while `last` is the
+/// highest.
 fn latest_file(name: &str, last: u32) -> String {
     format!("models/{name}/latest-{last:06}.json")
 }
@@ -340,27 +354,27 @@ fn spans(versions: &[u32]) -> String {
     match versions {
         [first, .., last] => format!("versions {first} to {last}"),
         [only] => format!("version {only}"),
-        [] => "no version".to_owned(),
+        [] => "no versions".to_owned(),
     }
 }
 
-/// A model by the hash of its content, and as people know it.
+/// Identifies a model by its hash and by its name in the registry.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ModelId {
-    /// As it was named, or would be.
+    /// The reference by which the model was, or can be, resolved.
     pub reference: String,
-    /// Registry name; absent: not published.
+    /// The name in the registry, or `None` if the model is not published.
     pub name: Option<String>,
-    /// Version; absent: not published.
+    /// The version, or `None` if the model is not published.
     pub version: Option<u32>,
-    /// Content hash of the model.
+    /// The model hash.
     pub sha256: String,
     /// Hash of its artifact document.
     pub artifact: String,
 }
 
 impl ModelId {
-    /// The model of a record, which was found by this reference.
+    /// Identifies the model of `record`, which `reference` resolved to.
     pub fn of(reference: &str, record: &Record) -> Self {
         Self {
             reference: reference.to_owned(),
@@ -371,7 +385,7 @@ impl ModelId {
         }
     }
 
-    /// A reference that always leads to the same model.
+    /// Returns an immutable reference: `NAME@VERSION` if the model is published, and the original reference otherwise.
     pub fn pinned(&self) -> String {
         match (&self.name, self.version) {
             (Some(name), Some(version)) => format!("{name}@{version}"),
@@ -437,7 +451,7 @@ mod tests {
         assert!(!registry.set_alias("m", "p", 3, &job("c", Some(1))).await.unwrap());
         assert_eq!(before(&registry.history("m").await.unwrap(), "p"), [1]);
         registry.set_alias("m", "p", 1, &Reason { rollback: true, ..Reason::default() }).await.unwrap();
-        // As after a crash.
+        // Repeat the update, as a job does after a crash.
         assert!(registry.set_alias("m", "p", 2, &job("b", Some(1))).await.unwrap());
         assert_eq!(registry.aliases("m").await.unwrap()["p"], 1);
         assert!(before(&registry.history("m").await.unwrap(), "p").is_empty());
@@ -460,7 +474,7 @@ mod tests {
     async fn aliases_of_several_writers_are_all_there() {
         let folder = tempfile::tempdir().unwrap();
         let (one, two) = (registry(folder.path()), registry(folder.path()));
-        // As the first release left them.
+        // The alias file as the first release wrote it.
         std::fs::create_dir_all(folder.path().join("models/m")).unwrap();
         std::fs::write(folder.path().join("models/m/aliases.json"), r#"{"old": 1}"#).unwrap();
         let names: Vec<String> = (0..20).map(|i| format!("a{i}")).collect();
@@ -471,7 +485,7 @@ mod tests {
         let aliases = two.aliases("m").await.unwrap();
         assert_eq!(aliases.len(), 21);
         assert_eq!((aliases["a3"], aliases["old"]), (7, 2));
-        assert!(one.versions("m").await.unwrap().is_empty(), "aliases are no versions");
+        assert!(one.versions("m").await.unwrap().is_empty(), "alias files must not be listed as versions");
     }
 
     #[tokio::test]
@@ -480,7 +494,7 @@ mod tests {
         let registry = registry(folder.path());
         let claim = Claim { name: "m".into(), version: 1 };
         registry.shelf.write("jobs/a/published.json", &claim).await.unwrap();
-        // Another job was faster.
+        // Another job publishes the claimed version first.
         assert_eq!(registry.publish("m", record("b")).await.unwrap().version, Some(1));
         assert_eq!(registry.publish("m", record("a")).await.unwrap().version, Some(2));
         assert_eq!(registry.publish("m", record("a")).await.unwrap().version, Some(2));

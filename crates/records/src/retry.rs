@@ -1,5 +1,7 @@
-//! Trying again: pauses that grow, with jitter so that many who failed together do not come back
-//! together, and a bounded number of tries for calls to a store.
+//! Retries with exponential backoff and jitter.
+//!
+//! Jitter keeps clients that failed together from retrying together. Calls to a store are retried a bounded number of
+//! times.
 
 use std::hash::{BuildHasher as _, Hasher as _};
 use std::time::Duration;
@@ -7,10 +9,10 @@ use std::time::Duration;
 use sheaf_dataflow::error::DataError;
 use tracing::{debug, warn};
 
-/// Tries of a call to a store that fails for a while: with the pauses between them about three seconds.
+/// Maximum number of attempts for a store call. The delays between them add up to at most about three seconds.
 const STORE_TRIES: u32 = 6;
 
-/// Pauses between tries: each up to twice as long as the one before, up to a limit.
+/// Exponential backoff: the delay doubles after each attempt, up to a maximum.
 #[derive(Debug, Clone)]
 pub struct Backoff {
     first: Duration,
@@ -20,12 +22,12 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Pauses from about `first` to `longest`.
+    /// Creates a backoff whose delays grow from about `first` to `longest`.
     pub fn new(first: Duration, longest: Duration) -> Self {
         Self { first, longest, tries: 0, jitter: std::hash::RandomState::new() }
     }
 
-    /// How long to wait now: between half of the pause and all of it.
+    /// Returns the next delay, which is chosen at random between half of the nominal delay and all of it.
     pub fn pause(&mut self) -> Duration {
         let whole = self.first.saturating_mul(1 << self.tries.min(20)).min(self.longest);
         let mut hasher = self.jitter.build_hasher();
@@ -35,19 +37,18 @@ impl Backoff {
         whole.mul_f64(0.5 + share / 2.0)
     }
 
-    /// Tries so far.
+    /// Returns the number of delays since the last reset.
     pub fn tries(&self) -> u32 {
         self.tries
     }
 
-    /// It went well: the next pause is a short one again.
+    /// Restarts from the initial delay, for example after a success.
     pub fn reset(&mut self) {
         self.tries = 0;
     }
 }
 
-/// Makes a call to a store, again as long as its error says that it may succeed later, a bounded number
-/// of times. What is given up is the caller's to report.
+/// Calls a store, and retries retryable errors a bounded number of times. The caller reports the final error.
 pub async fn store<T, F>(call: impl FnMut() -> F) -> Result<T, DataError>
 where
     F: Future<Output = Result<T, DataError>>,
@@ -66,9 +67,9 @@ where
                 let ending = is_cancelled(&error);
                 let error = crate::fault::chain(&error);
                 if ending {
-                    debug!(%error, "a call to the store ends with its process");
+                    debug!(%error, "store request cancelled by shutdown");
                 } else {
-                    warn!(%error, tries = backoff.tries(), pause_ms = pause.as_millis() as u64, "the store failed; trying again");
+                    warn!(%error, tries = backoff.tries(), pause_ms = pause.as_millis() as u64, "store request failed; retrying");
                 }
                 tokio::time::sleep(pause).await;
             }
@@ -77,7 +78,7 @@ where
     }
 }
 
-/// Whether a call was cut off by the end of its runtime: nothing else cancels what a store does.
+/// Returns whether the call was cancelled by runtime shutdown, which is the only thing that cancels store tasks.
 fn is_cancelled(error: &DataError) -> bool {
     let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
     causes.any(|cause| cause.downcast_ref::<tokio::task::JoinError>().is_some_and(tokio::task::JoinError::is_cancelled))

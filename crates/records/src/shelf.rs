@@ -1,4 +1,4 @@
-//! JSON files by their names below a store. A store that fails for a while is asked again.
+//! Named JSON files in a store, with retries for transient errors.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -9,28 +9,28 @@ use sheaf_dataflow::stores::{Dated, Stores};
 use crate::fault::Fault;
 use crate::retry;
 
-/// The files of one store; cheap to clone.
+/// Reads and writes the files under one store location. It is cheap to clone.
 #[derive(Clone)]
 pub struct Shelf {
-    /// The way to them.
+    /// The object store clients.
     pub stores: Stores,
-    /// Location of the store.
+    /// The base location of the store.
     pub base: String,
 }
 
 impl Shelf {
-    /// Where a name lies.
+    /// Returns the full location of the file `name`.
     pub fn location(&self, name: &str) -> String {
         join(&self.base, name)
     }
 
-    /// What a file holds; `None` where there is none.
+    /// Reads and parses a JSON file. Returns `None` if it does not exist.
     pub async fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Fault> {
         let Some(bytes) = self.bytes(name).await? else { return Ok(None) };
-        serde_json::from_slice(&bytes).map(Some).map_err(|e| Fault::internal(format!("read {}: {e}", self.location(name))))
+        serde_json::from_slice(&bytes).map(Some).map_err(|e| Fault::internal(format!("failed to parse {}: {e}", self.location(name))))
     }
 
-    /// The same as it is stored.
+    /// Reads the raw bytes of a file. Returns `None` if it does not exist.
     pub async fn bytes(&self, name: &str) -> Result<Option<Bytes>, Fault> {
         let location = self.location(name);
         match retry::store(|| self.stores.get(&location)).await {
@@ -39,36 +39,36 @@ impl Shelf {
         }
     }
 
-    /// Writes a file, replacing one that is there.
+    /// Writes a JSON file atomically, replacing any existing file.
     pub async fn write<T: Serialize>(&self, name: &str, value: &T) -> Result<(), Fault> {
         self.write_bytes(name, to_bytes(value)?).await
     }
 
-    /// The same of bytes.
+    /// Writes raw bytes atomically, replacing any existing file.
     pub async fn write_bytes(&self, name: &str, bytes: Bytes) -> Result<(), Fault> {
         let location = self.location(name);
         Ok(retry::store(|| self.stores.put_atomic(&location, bytes.clone())).await?)
     }
 
-    /// Writes a file unless one is there; says whether it wrote.
+    /// Writes a JSON file unless it exists, and returns whether it was written.
     pub async fn create<T: Serialize>(&self, name: &str, value: &T) -> Result<bool, Fault> {
         let (location, bytes) = (self.location(name), to_bytes(value)?);
         Ok(retry::store(|| self.stores.put_if_absent(&location, bytes.clone())).await?)
     }
 
-    /// Removes a file, if it is there.
+    /// Removes a file if it exists.
     pub async fn remove(&self, name: &str) -> Result<(), Fault> {
         let location = self.location(name);
         Ok(retry::store(|| self.stores.delete(&location)).await?)
     }
 
-    /// The files below a folder.
+    /// Lists the files under a directory.
     pub async fn list(&self, folder: &str) -> Result<Vec<Dated>, Fault> {
         let location = self.location(folder);
         Ok(retry::store(|| self.stores.list_dated(&location)).await?)
     }
 
-    /// The numbers of the files `PREFIX000001.json` in a folder, ascending.
+    /// Returns the numbers of the files named like `PREFIX000001.json` in a directory, in ascending order.
     pub async fn numbered(&self, folder: &str, prefix: &str) -> Result<Vec<u32>, Fault> {
         let number = |file: &Dated| file.name.strip_prefix(prefix)?.strip_suffix(".json")?.parse().ok();
         let mut numbers: Vec<u32> = self.list(folder).await?.iter().filter_map(number).collect();
@@ -78,10 +78,10 @@ impl Shelf {
 }
 
 fn to_bytes<T: Serialize>(value: &T) -> Result<Bytes, Fault> {
-    serde_json::to_vec_pretty(value).map(Bytes::from).map_err(|e| Fault::internal(format!("write record: {e}")))
+    serde_json::to_vec_pretty(value).map(Bytes::from).map_err(|e| Fault::internal(format!("failed to serialize a record: {e}")))
 }
 
-/// Joins a base location and a relative one.
+/// Joins a base location and a relative path.
 pub fn join(base: &str, relative: &str) -> String {
     format!("{}/{relative}", base.trim_end_matches('/'))
 }

@@ -1,4 +1,4 @@
-//! Triggers as they travel and are kept: a job file, and what starts it.
+//! The stored and wire format of triggers. A trigger submits a job on a schedule or in response to an event.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,53 +7,54 @@ use serde::{Deserialize, Serialize};
 use sheaf_job::Job;
 use sheaf_job::file::{self, Overrides, Source};
 
-/// A job that starts by itself.
+/// A rule that submits a job automatically.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Trigger {
-    /// One of a cluster has it.
+    /// The name, which is unique within a cluster.
     pub name: String,
-    /// What starts it.
+    /// The condition that fires the trigger.
     pub cause: Cause,
-    /// Namespace of its jobs.
+    /// The namespace of the submitted jobs.
     pub namespace: String,
-    /// Their priority.
+    /// The priority of the submitted jobs.
     pub priority: i32,
-    /// Time after which one is given up.
+    /// The deadline of each submitted job, in milliseconds.
     pub deadline_ms: Option<u64>,
 }
 
-/// What starts a job.
+/// The condition that fires a trigger.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
-    /// A time.
+    /// A cron schedule.
     Time {
-        /// As cron writes it.
+        /// The cron expression.
         cron: String,
-        /// Its zone, by the name of the IANA.
+        /// The IANA time zone of the schedule.
         zone: String,
-        /// The first time that counts, ms since 1970; absent: when it is added.
+        /// The start of the schedule in milliseconds since the Unix epoch. It defaults to the time at which the trigger
+        /// is added.
         from_ms: Option<i64>,
-        /// Of several times that are due only the last one runs.
+        /// Whether to run only the latest of several overdue times.
         only_latest: bool,
     },
-    /// A file that was not there, or was written again.
+    /// A file was created or modified.
     Files {
-        /// Below this folder.
+        /// The directory to watch.
         folder: String,
-        /// When nothing has changed for so long.
+        /// The time for which the directory must be unchanged before the trigger fires.
         settle_ms: i64,
     },
-    /// A job of the same namespace has succeeded.
+    /// A job in the same namespace has succeeded.
     Job {
-        /// One of this name.
+        /// The name of that job.
         name: String,
     },
-    /// A model has broken a limit.
+    /// A model has violated a monitoring threshold.
     Limit {
-        /// The one that this reference leads to.
+        /// A reference to the model.
         model: String,
-        /// A limit that stays broken counts again after so long.
+        /// The interval at which an ongoing violation fires the trigger again.
         again_ms: i64,
     },
 }
@@ -64,30 +65,31 @@ impl std::fmt::Display for Cause {
             Cause::Time { cron, zone, .. } => write!(f, "{cron} ({zone})"),
             Cause::Files { folder, .. } => write!(f, "new files in {folder}"),
             Cause::Job { name } => write!(f, "after {name}"),
-            Cause::Limit { model, .. } => write!(f, "a limit of {model}"),
+            Cause::Limit { model, .. } => write!(f, "threshold violation of {model}"),
         }
     }
 }
 
-/// A job file with all that came from outside it. It is read anew each time, since `$now` may stand anywhere.
+/// A job file with its overrides and environment. It is parsed again for every firing, because `$now` may appear
+/// anywhere in it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Template {
     /// The file's name.
     pub file: String,
-    /// Its text.
+    /// The content of the file.
     pub text: String,
-    /// Its folder.
+    /// The directory of the file.
     pub base: PathBuf,
-    /// `--set`.
+    /// The `--set` overrides.
     pub set: Vec<(String, String)>,
-    /// `--table`.
+    /// The `--table` overrides.
     pub tables: Vec<(String, String)>,
-    /// The variables that it asks for, as who added it had them.
+    /// The environment variables that the file uses, captured when the trigger was added.
     pub env: BTreeMap<String, String>,
 }
 
 impl Template {
-    /// The job at a time, or what is wrong with it.
+    /// Parses the job with `$now` set to `now_ns`. On failure, returns the rendered errors.
     pub fn job(&self, now_ns: i64) -> Result<Job, String> {
         let Template { file: name, text, base, set, tables, env } = self.clone();
         let (source, env) = (Source { name, text }, Box::new(move |name: &str| env.get(name).cloned()));
@@ -96,55 +98,55 @@ impl Template {
     }
 }
 
-/// One time that a trigger's cause came.
+/// One firing of a trigger.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Firing {
-    /// From 1.
+    /// The sequence number, starting at 1.
     pub number: u64,
-    /// `$now` of its job, ms since 1970 UTC.
+    /// The value of `$now` for the job, in milliseconds since the Unix epoch.
     pub now_ms: i64,
-    /// What happened.
+    /// A description of the event that fired the trigger.
     pub cause: String,
-    /// Its job.
+    /// The ID of the submitted job.
     pub job: Option<String>,
-    /// What has come of it.
+    /// The outcome so far.
     pub state: FiringState,
-    /// More of that.
+    /// Details of the outcome.
     pub message: String,
 }
 
-/// What has come of a firing.
+/// The state of a firing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FiringState {
-    /// Its job is still to be submitted.
+    /// The job has not been submitted yet.
     Due,
-    /// Its job waits or runs.
+    /// The job is queued or running.
     Started,
-    /// Its job has succeeded.
+    /// The job succeeded.
     Succeeded,
-    /// Its job has failed.
+    /// The job failed.
     Failed,
-    /// Its job was cancelled.
+    /// The job was cancelled.
     Cancelled,
-    /// Its job was not accepted.
+    /// The job was rejected on submission.
     Refused,
-    /// Times that were left out for a later one.
+    /// Overdue times were skipped in favor of a later one.
     Skipped,
 }
 
-/// A trigger and what it has done.
+/// A trigger with its current status and recent firings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Standing {
-    /// What it is.
+    /// The trigger's definition.
     #[serde(flatten)]
     pub trigger: Trigger,
-    /// Who added it.
+    /// The user who added the trigger.
     pub by: String,
-    /// The next time, ms since 1970 UTC, where a time starts it.
+    /// The next scheduled time of a cron trigger, in milliseconds since the Unix epoch.
     pub next_ms: Option<i64>,
-    /// Why it does not get on.
+    /// The error that currently blocks the trigger.
     pub trouble: Option<String>,
-    /// The newest firings, the oldest of them first.
+    /// The most recent firings, oldest first.
     pub firings: Vec<Firing>,
 }

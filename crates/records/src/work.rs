@@ -1,4 +1,4 @@
-//! What a stage does, as a document that workers fetch by its hash, and how its partials merge.
+//! Stage specifications, which workers fetch by content hash, and the encoding and merging of task outputs.
 
 mod paging;
 
@@ -13,54 +13,60 @@ use sheaf_learn::program::{ProgramSpec, decode, encode};
 pub use self::paging::WorkWriter;
 use crate::fault::Fault;
 
-/// A stage's work. A leaf of its tree is a shard for steps and a task for the others.
+/// The computation that a stage performs.
+///
+/// A leaf of the stage's reduction tree is a shard for `Steps`, and a task for the other variants.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Work {
-    /// Counts the rows that a load unit keeps; a task per unit, its output the count.
+    /// Counts the rows that pass the filters. There is one task per load unit, and its output is the count.
     Count {
-        /// Where the rows are.
+        /// The input rows.
         dataset: Dataset,
     },
-    /// Writes the prepared rows into canonical shards; one task, its output the new dataset.
+    /// Writes the prepared rows as canonical shards. There is one task, and its output is the new dataset.
     Materialise {
-        /// Where the rows are.
+        /// The input rows.
         dataset: Dataset,
-        /// Folder for the files.
+        /// The output directory.
         area: String,
     },
-    /// Steps of a program over encoded shards.
+    /// Runs the steps of a distributed algorithm over encoded shards.
     Steps {
-        /// Where the rows are.
+        /// The input rows.
         dataset: Dataset,
-        /// How they are encoded.
+        /// The encoding of the rows.
         view: Box<View>,
-        /// What is computed.
+        /// The algorithm.
         program: ProgramSpec,
     },
-    /// Looks at times before they are written; a task per chunk of shards, its output whether microseconds hold them.
+    /// Checks timestamp columns before they are written.
+    ///
+    /// There is one task per chunk of shards, and its output is whether the values can be represented in microseconds.
     Times {
-        /// Where the rows are.
+        /// The input rows.
         dataset: Dataset,
-        /// The times.
+        /// The timestamp columns.
         columns: Vec<String>,
-        /// First shard of each chunk and, last, the number of shards.
+        /// The first shard of each chunk, followed by the total number of shards.
         chunks: Vec<u32>,
     },
-    /// Writes what becomes of shards into Parquet; a task per chunk of shards, its output the files written.
+    /// Transforms shards and writes them as Parquet. There is one task per chunk of shards, and its output lists the
+    /// written files.
     Write {
-        /// Where the rows are.
+        /// The input rows.
         dataset: Dataset,
-        /// What is written of them.
+        /// The transformation that produces the output rows.
         rows: Rows,
-        /// First shard of each chunk and, last, the number of shards.
+        /// The first shard of each chunk, followed by the total number of shards.
         chunks: Vec<u32>,
-        /// Folder for the files, one per chunk; absent: rows are only watched.
+        /// The output directory, which gets one file per chunk. If `None`, the rows are only monitored.
         to: Option<String>,
     },
-    /// One of the others as workers receive it if the table has many files.
+    /// Wraps another variant whose table has so many files that the file list is stored in separate pages.
     Paged {
-        /// The work. Its dataset has neither files nor units, and its `origin` is the fingerprint of the complete dataset.
+        /// The wrapped specification. Its dataset has neither files nor units, and its `origin` is the fingerprint of
+        /// the complete dataset.
         work: Box<Work>,
         /// The hash of the [`sheaf_dataflow::pages::PageIndex`].
         index: String,
@@ -68,7 +74,8 @@ pub enum Work {
 }
 
 impl Work {
-    /// Where the rows of a leaf of its tree come from, for people; empty if that is not known.
+    /// Describes where the rows of a reduction tree leaf come from, for messages. Returns an empty string if that is
+    /// unknown.
     pub fn place(&self, leaf: u32) -> String {
         match self {
             Work::Count { dataset } => dataset.place_of_unit(leaf).unwrap_or_default(),
@@ -83,28 +90,28 @@ impl Work {
     }
 }
 
-/// What a task gives back: its index and a JSON text.
+/// The output of one task.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TaskOutput {
     /// Index of the task.
     pub task: u32,
-    /// JSON.
+    /// The output as JSON.
     pub output: String,
-    /// What was counted of watched rows. Merged, the first task has that of all.
+    /// The monitoring statistics of the rows. After a merge, the first task holds the statistics of all tasks.
     pub tally: Option<Tally>,
 }
 
-/// Outputs of tasks as a partial.
+/// Encodes task outputs as a partial result.
 pub fn encode_outputs(outputs: &[TaskOutput]) -> Vec<u8> {
     encode(&outputs)
 }
 
-/// Outputs of tasks from a partial, in task order.
+/// Decodes the task outputs in a partial result, in task order.
 pub fn decode_outputs(bytes: &[u8]) -> Result<Vec<TaskOutput>, Fault> {
     Ok(decode("task outputs", bytes)?)
 }
 
-/// Merges outputs of neighbouring tasks.
+/// Merges the outputs of two adjacent ranges of tasks.
 pub fn merge_outputs(left: &[u8], right: &[u8]) -> Result<Vec<u8>, Fault> {
     let mut all = decode_outputs(left)?;
     let mut more = decode_outputs(right)?;

@@ -1,5 +1,6 @@
-//! Models of other libraries predict what their own library predicts, all rows: `foreign/make.py` trained them and wrote down
-//! what came out.
+//! Checks that imported models predict the same values as their original libraries on every row.
+//!
+//! `foreign/make.py` trained the models and recorded the expected predictions.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -46,7 +47,7 @@ fn scored(imported: &Imported, rows: &RecordBatch) -> RecordBatch {
     scorer.compile(rows.schema(), &create_session(&stores, 0)).unwrap().score(rows).unwrap()
 }
 
-/// What is said beside a file.
+/// Parses the import options that were recorded for a model file.
 fn said(options: &Value) -> Said {
     let list = |items: &Value| {
         let items = items.as_array().into_iter().flatten();
@@ -61,7 +62,7 @@ fn said(options: &Value) -> Said {
     }
 }
 
-/// How far two f32 numbers are apart, in numbers between them.
+/// Returns the distance between two f32 values in units in the last place (ULPs).
 fn steps(a: f32, b: f32) -> u32 {
     let place = |x: f32| if x.is_sign_negative() { -((x.to_bits() & 0x7fff_ffff) as i64) } else { i64::from(x.to_bits()) };
     place(a).abs_diff(place(b)) as u32
@@ -76,7 +77,7 @@ fn every_model_predicts_what_its_library_does() {
     for (i, field) in schema.fields().iter().enumerate() {
         columns.entry(field.name().split_once(':').unwrap().0).or_default().push(i);
     }
-    assert!(columns.len() >= 40, "the models are there");
+    assert!(columns.len() >= 40, "the fixture models are missing");
     let mut wrong = Vec::new();
     for (file, columns) in columns {
         let bytes = fs::read(folder().join(file)).unwrap();
@@ -98,12 +99,12 @@ fn every_model_predicts_what_its_library_does() {
             let mut worst = (0.0_f64, 0);
             for (row, (a, b)) in ours.iter().zip(&theirs).enumerate() {
                 let off = match file {
-                    // A sum whose order XGBoost does not say.
+                    // XGBoost does not specify the order of this sum.
                     "xgb-linear.json" => (a - b).abs() / 1e-6,
-                    // f32 sums in the same order; the logarithm and the exponential of two libraries differ in the last digit.
+                    // The f32 sums have the same order, but the libraries' `ln` and `exp` may differ in the last digit.
                     file if file.starts_with("xgb") && !file.ends_with(".onnx") => f64::from(steps(*a as f32, *b as f32)) / 2.0,
                     file if file.starts_with("lgb") => (a - b).abs() / (1e-13 * b.abs().max(1.0)),
-                    // What is written as ONNX is rounded to f32, parameters and all.
+                    // ONNX export rounds everything to f32, including the parameters.
                     _ => (a - b).abs() / (4e-6 * b.abs().max(1.0)),
                 };
                 let off = if off.is_nan() { f64::INFINITY } else { off };
@@ -114,7 +115,7 @@ fn every_model_predicts_what_its_library_does() {
             if worst.0 > 1.0 {
                 let many = ours.iter().zip(&theirs).filter(|(a, b)| (*a - *b).abs() > 1e-5).count();
                 wrong.push(format!(
-                    "{file}: row {}: {} and not {}; {many} rows are far off",
+                    "{file}: row {}: got {}, expected {}; {many} rows differ by more than 1e-5",
                     worst.1, ours[worst.1], theirs[worst.1]
                 ));
             }
@@ -131,11 +132,11 @@ fn what_cannot_be_a_model_here_says_why() {
     assert!(refused(b"\x80\x04\x95", &none).hint.contains("save_model"));
     assert!(refused(b"hello", &none).hint.contains("`.onnx`"));
     let json = String::from_utf8(file("xgb-squares.json")).unwrap();
-    assert!(refused(&json.as_bytes()[..json.len() / 2], &none).message.contains("cut off"));
+    assert!(refused(&json.as_bytes()[..json.len() / 2], &none).message.contains("truncated"));
     assert!(refused(json.replace("reg:squarederror", "my:own").as_bytes(), &none).message.contains("`my:own`"));
     assert!(refused(&file("xgb-town.json"), &none).hint.contains("--categories town="));
     let text = String::from_utf8(file("lgb-squares.txt")).unwrap();
-    assert!(refused(&text.as_bytes()[..text.len() / 3], &none).message.contains("cut off"));
+    assert!(refused(&text.as_bytes()[..text.len() / 3], &none).message.contains("truncated"));
     assert!(refused(text.replace("is_linear=0", "is_linear=1").as_bytes(), &none).message.contains("linear models"));
     assert!(refused(&file("skl-forest.onnx"), &none).hint.contains("--columns"));
     let two = Said { columns: vec!["a".into(), "b".into()], ..Said::default() };
@@ -143,7 +144,7 @@ fn what_cannot_be_a_model_here_says_why() {
     let classes = Said { classes: vec!["a".into(), "b".into(), "c".into()], ..Said::default() };
     assert!(refused(&file("xgb-binary.ubj"), &classes).message.contains("2 classes"));
     assert!(refused(&file("lgb-squares.txt"), &classes).message.contains("no classes"));
-    // Wherever a file is cut or changed, there is an answer and no panic.
+    // Truncating or corrupting a file at any position must not cause a panic.
     for name in ["xgb-binary.ubj", "lgb-place.txt", "skl-columns.onnx"] {
         let whole = file(name);
         for at in (0..whole.len()).step_by(97) {

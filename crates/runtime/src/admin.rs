@@ -1,6 +1,7 @@
-//! The admin port: `/metrics`, `/livez` and `/readyz` over plain HTTP on loopback, read-only. It never
-//! listens elsewhere: there is no encryption and no authentication here, so an agent on the same machine
-//! scrapes it and carries the numbers on.
+//! Admin HTTP server: the read-only `/metrics`, `/livez` and `/readyz` endpoints, served with axum.
+//!
+//! The server has neither encryption nor authentication, so it only listens on loopback. To collect its metrics, run a
+//! scraping agent on the same machine.
 
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
@@ -17,37 +18,37 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
-/// What `/metrics` answers with.
+/// The content type of `/metrics` in the OpenMetrics format.
 const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The same for scrapers that know only the older format.
+/// The content type for scrapers that only accept the Prometheus text format 0.0.4.
 const CLASSIC_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// A page that takes longer is answered with 503.
+/// A request that takes longer than this fails with status 503.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Requests that are answered at the same time; others wait.
+/// The maximum number of concurrent requests. Further requests wait.
 const MAX_REQUESTS: usize = 16;
 
-/// What the pages show. A refusal says why, for people.
+/// The content of the admin endpoints. An `Err` holds a human-readable reason and is sent with status 503.
 #[tonic::async_trait]
 pub trait Pages: Send + Sync + 'static {
-    /// All metrics in the OpenMetrics text format.
+    /// Returns all metrics in the OpenMetrics text format.
     async fn metrics(&self) -> Result<String, String>;
-    /// Whether the process does its work at all; one that does not should be restarted.
+    /// Checks liveness. A process that fails this check should be restarted.
     async fn live(&self) -> Result<(), String>;
-    /// Whether work should be sent here.
+    /// Checks readiness, that is, whether the process can accept work.
     async fn ready(&self) -> Result<(), String>;
 }
 
-/// A listening admin port; it ends when dropped.
+/// A running admin server. It stops when dropped.
 pub struct Admin {
-    /// Where it listens.
+    /// The bound address.
     pub address: SocketAddr,
     _server: AbortOnDropHandle<()>,
 }
 
-/// The admin port was to be opened to other machines.
+/// The requested admin address is not a loopback address.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "refusing to open the admin port on {0}: it has neither encryption nor authentication and listens on loopback only; use 127.0.0.1:{port} and let an agent on this machine scrape it",
@@ -55,13 +56,13 @@ pub struct Admin {
 )]
 pub struct AdminAddressError(pub SocketAddr);
 
-/// Refuses every address but those of this machine alone.
+/// Returns an error unless `listen` is a loopback address.
 pub fn check_address(listen: SocketAddr) -> Result<(), AdminAddressError> {
     if listen.ip().is_loopback() { Ok(()) } else { Err(AdminAddressError(listen)) }
 }
 
 impl Admin {
-    /// Listens on a loopback address; port 0 takes a free one.
+    /// Starts the server on a loopback address. Port 0 selects a free port.
     pub async fn start(listen: SocketAddr, pages: Arc<dyn Pages>) -> anyhow::Result<Self> {
         check_address(listen)?;
         let listener = TcpListener::bind(listen).await.with_context(|| format!("open the admin port on {listen}"))?;
@@ -71,12 +72,12 @@ impl Admin {
             .route("/metrics", get(metrics))
             .route("/livez", get(live))
             .route("/readyz", get(ready))
-            .fallback(async || plain(StatusCode::NOT_FOUND, "there are /metrics, /livez and /readyz here"))
+            .fallback(async || plain(StatusCode::NOT_FOUND, "not found; the endpoints are /metrics, /livez and /readyz"))
             .with_state(site)
             .layer(middleware::from_fn(only_this_machine));
         let server = async move {
             if let Err(error) = axum::serve(listener, router).await {
-                tracing::error!(%error, "the admin port ended");
+                tracing::error!(%error, "the admin server stopped");
             }
         };
         tracing::info!(%address, "admin port open");
@@ -91,13 +92,13 @@ struct Site {
 }
 
 impl Site {
-    /// Waits for a page, bounded in time and number.
+    /// Awaits `page`, subject to the concurrency limit and the timeout.
     async fn bounded<T>(&self, page: impl Future<Output = Result<T, String>>) -> Result<T, String> {
         let answer = async {
             let _slot = self.slots.acquire().await.map_err(|_| "the admin port is closing".to_owned())?;
             page.await
         };
-        let late = || Err(format!("no answer within {} s", PAGE_TIMEOUT.as_secs()));
+        let late = || Err(format!("timed out after {} s", PAGE_TIMEOUT.as_secs()));
         tokio::time::timeout(PAGE_TIMEOUT, answer).await.unwrap_or_else(|_| late())
     }
 }
@@ -106,7 +107,7 @@ async fn metrics(State(site): State<Site>, headers: HeaderMap) -> Response {
     metrics_page(site.bounded(site.pages.metrics()).await, &headers)
 }
 
-/// Metrics in the format that a scraper asks for.
+/// Builds the `/metrics` response in the format that the request's `Accept` header asks for.
 pub fn metrics_page(text: Result<String, String>, headers: &HeaderMap) -> Response {
     match text {
         Ok(text) if wants_classic(headers) => ([(header::CONTENT_TYPE, CLASSIC_TYPE)], classic(&text)).into_response(),
@@ -115,14 +116,16 @@ pub fn metrics_page(text: Result<String, String>, headers: &HeaderMap) -> Respon
     }
 }
 
-/// Whether a scraper names the older text format and not this one.
+/// Returns whether the scraper accepts the Prometheus text format but not OpenMetrics.
 fn wants_classic(headers: &HeaderMap) -> bool {
     let accepts = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect::<Vec<_>>().join(",");
     accepts.contains("text/plain") && !accepts.contains("application/openmetrics-text")
 }
 
-/// The same metrics in Prometheus' text format 0.0.4: there a counter's name is that of its samples, and no info, unit or end
-/// is known.
+/// Converts OpenMetrics text to the Prometheus text format 0.0.4.
+///
+/// In that format, a counter is declared under the name of its samples (with `_total`), and there are no info metrics,
+/// `# UNIT` lines or `# EOF` marker.
 fn classic(text: &str) -> String {
     let kind = |name: &str| text.lines().find_map(|line| line.strip_prefix(&format!("# TYPE {name} ")));
     let mut out = String::with_capacity(text.len());
@@ -161,15 +164,16 @@ fn plain(status: StatusCode, text: &str) -> Response {
     (status, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], format!("{text}\n")).into_response()
 }
 
-/// A web page that a browser on this machine shows must not read here under a name of its own.
+/// Rejects requests with a non-local `Host` header, which protects against DNS rebinding from a browser on this
+/// machine.
 async fn only_this_machine(request: Request, next: Next) -> Response {
     match names_this_machine(request.headers()) {
         true => next.run(request).await,
-        false => plain(StatusCode::FORBIDDEN, "ask by a loopback address or as localhost"),
+        false => plain(StatusCode::FORBIDDEN, "the Host header must be localhost or a loopback address"),
     }
 }
 
-/// Whether a request asks by a loopback address, or as localhost.
+/// Returns whether the `Host` header is `localhost` or a loopback address.
 pub fn names_this_machine(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(header::HOST).and_then(|host| host.to_str().ok()) else { return false };
     let name = match host.rsplit_once(':') {
@@ -180,35 +184,35 @@ pub fn names_this_machine(headers: &HeaderMap) -> bool {
     bare.eq_ignore_ascii_case("localhost") || bare.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Whether work should be sent to this process, and if not, why. Cheap to clone.
+/// The readiness of this process, with the reason if it is not ready. Clones share the state.
 #[derive(Debug, Clone)]
 pub struct Readiness {
     why_not: Arc<Mutex<Option<String>>>,
 }
 
 impl Readiness {
-    /// Not ready, for this reason.
+    /// Creates a state that is not ready, for the given reason.
     pub fn not_yet(why: &str) -> Self {
         Self { why_not: Arc::new(Mutex::new(Some(why.to_owned()))) }
     }
 
-    /// Ready from now on.
+    /// Marks the process as ready.
     pub fn ready(&self) {
         *self.lock() = None;
     }
 
-    /// Not ready from now on.
+    /// Marks the process as not ready.
     pub fn not_ready(&self, why: impl Into<String>) {
         *self.lock() = Some(why.into());
     }
 
-    /// The state now; the error says why not.
+    /// Returns `Ok` if the process is ready, or the reason why it is not.
     pub fn state(&self) -> Result<(), String> {
         self.lock().clone().map_or(Ok(()), Err)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<String>> {
-        // A text is whole whatever a panicking thread was doing.
+        // The value is replaced in a single assignment, so a poisoned lock is safe to use.
         self.why_not.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

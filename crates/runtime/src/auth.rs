@@ -1,11 +1,10 @@
-//! Who calls, and what they may: roles, the peer behind a connection, the table of methods, and the one
-//! layer that lets a call through to a service or refuses it.
+//! Authentication and role-based authorization of gRPC calls.
 //!
-//! | file | what it does |
+//! | file | content |
 //! |---|---|
-//! | `auth/table.rs` | method → roles; a method that is not in it is refused |
-//! | `auth/guard.rs` | the layer over every service: finds the peer, asks the table |
-//! | `auth/sparing.rs` | few log lines about many refusals |
+//! | `auth/table.rs` | the roles that may call each method; unlisted methods are denied |
+//! | `auth/layer.rs` | the tower layer that authenticates the caller and checks the table |
+//! | `auth/log_rate_limit.rs` | rate limiting of log lines about rejected calls |
 
 mod guard;
 mod sparing;
@@ -16,11 +15,11 @@ pub use guard::{Door, Guard, GuardLayer, Origin, Validity};
 pub use sparing::{Line, Sparing};
 pub use table::{Access, ENGINE_METHODS, HEALTH_METHODS, allowed, listed};
 
-/// The authenticated caller. Services find it among a request's extensions.
+/// The authenticated caller. Services read it from the request's extensions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Name in its certificate; `local` for a holder of the run's secret.
+    /// The name in the caller's certificate, or `local` if it authenticated with a shared secret.
     pub name: String,
-    /// What it may act as.
+    /// The roles that the caller holds.
     pub roles: &'static [Role],
 }

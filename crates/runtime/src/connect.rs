@@ -34,97 +34,100 @@ use tonic::{Request, Status};
 use crate::secret::{Malformed, Secret};
 use crate::tls::{TlsError, TlsFiles};
 
-/// A channel to a coordinator, for any generated client. Cheap to clone; it connects again by itself.
+/// An authenticated channel for any generated gRPC client. It is cheap to clone and reconnects automatically.
 pub type Channel = InterceptedService<tonic::transport::Channel, Proof>;
 
-/// HTTP/2 window of one stream, bytes: partials of a step must not wait for acknowledgements.
+/// The HTTP/2 flow-control window of one stream, in bytes. It is large so that the partials of a step do not wait for
+/// acknowledgments.
 const STREAM_WINDOW: u32 = 8 << 20;
-/// HTTP/2 window of a whole connection, bytes.
+/// The HTTP/2 flow-control window of a connection, in bytes.
 const CONNECTION_WINDOW: u32 = 16 << 20;
-/// Largest HTTP/2 frame, bytes: with the protocol's 16 KiB a partial of some megabytes comes in hundreds of pieces.
+/// The maximum HTTP/2 frame size. The default of 16 KiB would split a partial of a few megabytes into hundreds of
+/// frames.
 const FRAME: u32 = 256 << 10;
-/// How often an HTTP/2 peer is asked whether it is there.
+/// The interval between HTTP/2 keep-alive pings.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// How long its answer may take. It comes behind the data that is under way, which takes a while on a slow link.
+/// The timeout of a keep-alive ping. The reply queues behind data in flight, which can take a while on a slow link.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The same between workers, and from workers to their coordinator: one that is cut off is noticed soon.
+/// The keep-alive timeout of connections to workers and of a worker's control connection. It is short, to detect a
+/// network partition quickly.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(4);
-/// Most bytes of an answer's headers: texts of errors are among them.
+/// The maximum size of a response's headers, which include gRPC error messages.
 const HEADERS: u32 = 64 << 10;
 
-/// Where a coordinator is, and by what each side trusts the other.
+/// The address of a coordinator or worker, and the credentials to use with it.
 #[derive(Debug, Clone)]
 pub struct Target {
-    /// `HOST:PORT`; IPv6 addresses in brackets.
+    /// `HOST:PORT`, with an IPv6 address in brackets.
     pub address: String,
-    /// By what.
+    /// The credentials.
     pub trust: Trust,
 }
 
-/// By what two programs of a cluster trust each other.
+/// The credentials with which the processes of a cluster authenticate each other.
 #[derive(Debug, Clone)]
 pub enum Trust {
-    /// A secret that both know; on loopback only.
+    /// A shared secret. It is only allowed on loopback.
     Secret(Secret),
-    /// Certificates of the cluster's own authority.
+    /// Mutual TLS with certificates from the cluster's certificate authority.
     Tls(TlsFiles),
 }
 
-/// Why there is no connection, by what the caller can do.
+/// An error while connecting. The variant determines whether to retry, and the exit code.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ConnectError {
-    /// Correct the address.
+    /// The address is malformed.
     #[error("`{0}` is not HOST:PORT")]
     Address(String),
-    /// Correct the secret.
+    /// The secret is malformed.
     #[error(transparent)]
     Secret(#[from] Malformed),
-    /// Use TLS.
+    /// A secret would be sent to another machine, which requires TLS instead.
     #[error(
         "refusing to send the secret to {address} ({ip}): a secret is for loopback only; for another machine give --tls-ca, --tls-cert and --tls-key"
     )]
     NotLoopback {
-        /// What was asked for.
+        /// The requested address.
         address: String,
-        /// Where it leads.
+        /// The IP address that it resolved to.
         ip: std::net::IpAddr,
     },
-    /// Correct the certificates.
+    /// The local certificate or key files are invalid.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// Try again later.
+    /// The server cannot be reached. A later attempt may succeed.
     #[error("the coordinator at {address} cannot be reached: {reason}")]
     Unreachable {
-        /// Where.
+        /// The server's address.
         address: String,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// Look at who answers there.
-    #[error("whoever answers at {address} is not trusted: {reason}")]
+    /// The server's certificate failed verification.
+    #[error("the server at {address} is not trusted: {reason}")]
     Untrusted {
-        /// Where.
+        /// The server's address.
         address: String,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// Look at one's own certificate.
+    /// The server aborted the TLS handshake, usually because it rejected the client certificate.
     #[error("the coordinator at {address} refused the connection: {reason}")]
     Refused {
-        /// Where.
+        /// The server's address.
         address: String,
-        /// Why.
+        /// The cause.
         reason: String,
     },
 }
 
 impl ConnectError {
-    /// Whether the same may work later.
+    /// Returns whether a later attempt may succeed.
     pub fn retry(&self) -> bool {
         matches!(self, Self::Unreachable { .. })
     }
 
-    /// What a program exits with.
+    /// Returns the process exit code for this error.
     pub fn exit(&self) -> Exit {
         match self {
             Self::Address(_) | Self::Secret(_) | Self::NotLoopback { .. } | Self::Tls(_) => Exit::Usage,
@@ -134,13 +137,14 @@ impl ConnectError {
     }
 }
 
-/// Connects and waits until the other side has accepted the connection. The certificate of an enrolled
-/// node is renewed over it for as long as it, or a clone, is kept.
+/// Connects to a coordinator and waits until it has accepted the connection.
+///
+/// The certificate of an enrolled node is renewed over the channel for as long as the channel or a clone of it exists.
 pub async fn connect(target: &Target) -> Result<Channel, ConnectError> {
     connect_within(target, KEEP_ALIVE_TIMEOUT).await
 }
 
-/// The same for a worker, which notices sooner that it is cut off.
+/// Connects like [`connect`], with the shorter keep-alive timeout of a worker.
 pub async fn connect_worker(target: &Target) -> Result<Channel, ConnectError> {
     connect_within(target, WORKER_TIMEOUT).await
 }
@@ -171,7 +175,7 @@ async fn connect_within(target: &Target, patience: Duration) -> Result<Channel, 
     }
 }
 
-/// Connects to a worker at an address. A program that holds the cluster's whole secret shows the workers' one.
+/// Connects to a worker. If the target holds a secret, it must be the one that workers are given.
 async fn connect_peer(target: &Target) -> Result<Channel, ConnectError> {
     match &target.trust {
         Trust::Secret(secret) => {
@@ -185,8 +189,8 @@ async fn connect_peer(target: &Target) -> Result<Channel, ConnectError> {
     }
 }
 
-/// Connects to a coordinator whose authority has this fingerprint, without a certificate of our own: good
-/// for enrolling and nothing else.
+/// Connects without a client certificate to a coordinator whose certificate authority has this fingerprint. The channel
+/// can only be used to enroll.
 pub async fn connect_to_join(address: &str, fingerprint: &str) -> Result<Channel, ConnectError> {
     Ok(InterceptedService::new(open(dial::Dialer::joining(address, fingerprint)?, KEEP_ALIVE_TIMEOUT).await?, Proof::default()))
 }
@@ -194,7 +198,7 @@ pub async fn connect_to_join(address: &str, fingerprint: &str) -> Result<Channel
 async fn open(dialer: dial::Dialer, patience: Duration) -> Result<tonic::transport::Channel, ConnectError> {
     let address = dialer.address().to_owned();
     let unreachable = |reason: String| ConnectError::Unreachable { address: address.clone(), reason };
-    // The connector does TLS by itself; for the layers above everything is plain.
+    // The connector handles TLS itself, so tonic sees a plain `http` endpoint.
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| ConnectError::Address(address.clone()))?;
     let endpoint = endpoint
         .initial_stream_window_size(STREAM_WINDOW)
@@ -213,12 +217,12 @@ async fn open(dialer: dial::Dialer, patience: Duration) -> Result<tonic::transpo
     channel.map_err(|error| cause(&error).unwrap_or_else(|| unreachable(sheaf_records::fault::chain(&error))))
 }
 
-/// The dialer's own words within what the layers above made of them.
+/// Finds the dialer's [`ConnectError`] in the source chain of tonic's transport error.
 fn cause(error: &(dyn std::error::Error + 'static)) -> Option<ConnectError> {
     std::iter::successors(Some(error), |e| e.source()).find_map(|e| e.downcast_ref::<ConnectError>().cloned())
 }
 
-/// A server with the same habits on the wire.
+/// Returns a tonic server builder with the same HTTP/2 settings as the clients.
 pub fn server() -> Server {
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
@@ -228,7 +232,7 @@ pub fn server() -> Server {
         .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
 }
 
-/// Refuses to listen where others could reach a cluster that has no TLS. There is no switch around it.
+/// Returns an error for a non-loopback listen address without TLS. No option overrides this check.
 pub fn check_listen(listen: SocketAddr, trust: &Trust) -> Result<(), ListenError> {
     match trust {
         Trust::Secret(_) if !listen.ip().is_loopback() => Err(ListenError(listen)),
@@ -236,18 +240,19 @@ pub fn check_listen(listen: SocketAddr, trust: &Trust) -> Result<(), ListenError
     }
 }
 
-/// An address that needs TLS.
+/// A non-loopback listen address was given without TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "refusing to listen on {0} without TLS: other machines could drive this cluster; give --tls-cert, --tls-key and --tls-ca (`sheaf pki init` and `sheaf pki issue --role coordinator` make them), or listen on 127.0.0.1"
+    "refusing to listen on {0} without TLS: other machines could control this cluster; give --tls-cert, --tls-key and --tls-ca (`sheaf pki init` and `sheaf pki issue --role coordinator` make them), or listen on 127.0.0.1"
 )]
 pub struct ListenError(pub SocketAddr);
 
-/// Adds the secret to every call, where there is one; certificates prove themselves.
+/// A tonic interceptor that adds the bearer secret, if any, to every call. With TLS, the handshake authenticates the
+/// caller instead.
 #[derive(Debug, Clone, Default)]
 pub struct Proof {
     header: Option<MetadataValue<Ascii>>,
-    /// Ends with the last clone of the channel.
+    /// The certificate renewal task. It stops when the last clone of the channel is dropped.
     _renewal: Option<Arc<AbortOnDropHandle<()>>>,
 }
 

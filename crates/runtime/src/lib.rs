@@ -1,5 +1,5 @@
-//! Plumbing that coordinator, worker and client share: connections, TLS, secrets, memory budget, telemetry. It decides
-//! nothing.
+//! Process infrastructure shared by the coordinator, the worker and the client: gRPC connections, TLS, authentication,
+//! the memory budget, metrics and logging. It contains no scheduling logic.
 
 pub mod admin;
 pub mod auth;

@@ -1,5 +1,7 @@
-//! Accepts connections: handshakes with a time limit and a bounded number at once, the peer's identity
-//! from its certificate, an end to connections whose certificate has expired.
+//! TCP and TLS listener for tonic servers.
+//!
+//! It limits the number of connections and of concurrent handshakes, times out slow handshakes, reads the peer's
+//! identity from its certificate, and closes connections whose certificate has expired.
 
 use std::convert::Infallible;
 use std::io;
@@ -20,20 +22,21 @@ use crate::auth::{Line, Origin, Sparing, Validity};
 use crate::connect::Wire;
 use crate::tls::{Leaf, ServerTls};
 
-/// Connections at once; more wait in the kernel's queue.
+/// The maximum number of open connections. Further ones wait in the kernel's accept queue.
 const MAX_CONNECTIONS: usize = 4096;
-/// Connections at once of peers without a certificate, and how long each may last: they come to enrol,
-/// and must not keep others out.
+/// The maximum number of connections without a client certificate. They are only useful for enrollment, and must not
+/// crowd out other peers.
 const MAX_STRANGERS: usize = 256;
+/// The maximum lifetime of a connection without a client certificate.
 const STRANGER_SECONDS: i64 = 30;
-/// TLS handshakes at once; more wait in the kernel's queue.
+/// The maximum number of concurrent TLS handshakes. Further connections wait in the kernel's accept queue.
 const MAX_HANDSHAKES: usize = 64;
-/// Time for a handshake.
+/// The timeout of a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Wait after the system refused a connection (most often: no file descriptors left).
+/// The delay after `accept` fails, which usually means that no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Accepted connections, ready for the server. Without `tls` they are plain.
+/// Returns the stream of accepted connections for a tonic server. They are unencrypted if `tls` is `None`.
 pub fn accept(listener: TcpListener, tls: Option<ServerTls>) -> ReceiverStream<Result<Connection, Infallible>> {
     let (connections, accepted) = mpsc::channel(16);
     tokio::spawn(async move {
@@ -67,16 +70,16 @@ async fn accept_all(listener: &TcpListener, tls: Option<Arc<ServerTls>>, connect
             let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, shake(stream, &address, tls.as_deref(), slot, &strangers)).await;
             drop(handshake);
             match shaken {
-                // The receiver is gone only when the server ends, and connections with it.
+                // The send only fails if the server has stopped, and then the connection can be dropped.
                 Ok(Ok(connection)) => drop(connections.send(Ok(connection)).await),
                 Ok(Err(error)) => match sparing.line() {
-                    Line::Full => warn!(from = address, %error, "connection refused in the handshake"),
+                    Line::Full => warn!(from = address, %error, "connection rejected during the handshake"),
                     Line::Last => {
-                        warn!(from = address, %error, "connection refused in the handshake; more are not logged for now")
+                        warn!(from = address, %error, "connection rejected during the handshake; further rejections are not logged for a few seconds")
                     }
                     Line::None => {}
                 },
-                Err(_) => debug!(from = address, "no handshake within the time allowed"),
+                Err(_) => debug!(from = address, "handshake timed out"),
             }
         });
     }
@@ -86,6 +89,7 @@ async fn permit(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
     Arc::clone(semaphore).acquire_owned().await.expect("the semaphore is never closed")
 }
 
+/// Performs the server side of the TLS handshake, if any, and determines the peer and the connection's expiry.
 async fn shake(
     stream: TcpStream,
     address: &str,
@@ -107,7 +111,7 @@ async fn shake(
         None => {
             let place = Arc::clone(strangers).try_acquire_owned();
             let place =
-                place.map_err(|_| io::Error::other(format!("{MAX_STRANGERS} peers without a certificate are here already")))?;
+                place.map_err(|_| io::Error::other(format!("too many connections without a client certificate (the limit is {MAX_STRANGERS})")))?;
             (None, now_seconds() + STRANGER_SECONDS, Some(place))
         }
     };
@@ -115,7 +119,7 @@ async fn shake(
     Ok(Connection { stream: Wire::tls(stream), origin, _slots: [Some(slot), stranger] })
 }
 
-/// Seconds since 1970, UTC.
+/// Returns the current Unix time in seconds.
 fn now_seconds() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs() as i64)
 }
@@ -124,7 +128,7 @@ fn now_seconds() -> i64 {
 pub struct Connection {
     stream: Wire,
     origin: Origin,
-    /// Its places among all connections and among strangers.
+    /// The permits for the total connection limit and for the limit on anonymous connections.
     _slots: [Option<OwnedSemaphorePermit>; 2],
 }
 
@@ -139,11 +143,11 @@ impl Connected for Connection {
 impl AsyncRead for Connection {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        // Keep-alives are answered every few seconds, so this is asked also while nothing else happens.
+        // Keep-alive pings arrive every few seconds, so this check also runs on an idle connection.
         if this.origin.validity.is_over() {
             return Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
-                "the certificate of this connection has expired, or it had none and lasted too long",
+                "the connection's certificate has expired, or the time limit for connections without one was reached",
             )));
         }
         Pin::new(&mut this.stream).poll_read(context, buffer)

@@ -1,23 +1,29 @@
-//! One memory budget per worker. Every large consumer holds grants from it: what is kept (encoded shards) asks
-//! and spills what is refused; what is under way (row groups being read, partials on their way out) has a share
-//! that nothing may be kept in, waits for it, and never waits for itself.
+//! Memory budget of a worker. Every large consumer of memory holds a [`MemoryGrant`] from it.
+//!
+//! There are three kinds of memory:
+//!
+//! * *Cached* memory, such as encoded shards. If a reservation is denied, the caller spills to disk.
+//! * *Working* memory, such as row groups being read and partials being sent. Part of the budget is set aside for it
+//!   and cannot be used for caching. A reservation waits for memory to be freed, but always succeeds if no other
+//!   working memory is in use, which prevents deadlock.
+//! * *Spare* memory, for data that can be recomputed. It borrows from the working share.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-/// Part of the limit that nothing may be kept in: a quarter.
+/// The divisor of the limit that gives the working share: a quarter.
 const WORK_SHARE: u64 = 4;
-/// Most of it: more is not needed to read.
+/// The upper limit of the working share. Reading does not need more.
 const WORK_MOST: u64 = 256 << 20;
 
-/// Part of a process's memory that its program takes: a fifth.
+/// The divisor of a process's memory that gives its untracked overhead: a fifth.
 const PROGRAM_SHARE: u64 = 5;
-/// Most of it. Code, threads and buffers take some 90 MiB; the rest is for what the allocator holds back, which is more where there is
-/// more memory.
+/// The upper limit of the overhead. Code, threads and buffers take about 90 MiB. The rest covers free memory that the
+/// allocator retains, which grows with the heap.
 const PROGRAM_MOST: u64 = 256 << 20;
 
-/// The budget; cheap to clone.
+/// Tracks reservations against a memory limit. Clones share the state.
 #[derive(Debug, Clone)]
 pub struct MemoryBudget {
     inner: Arc<Inner>,
@@ -30,6 +36,7 @@ struct Inner {
     freed: Notify,
 }
 
+/// The reserved bytes of each kind.
 #[derive(Debug, Default, Clone, Copy)]
 struct Used {
     kept: u64,
@@ -51,18 +58,18 @@ impl Used {
     }
 }
 
-/// What memory is granted for.
+/// The kind of a reservation.
 #[derive(Debug, Clone, Copy)]
 enum Purpose {
-    /// Kept until it is given up for want of memory.
+    /// Cached data, held until it is evicted.
     Keep,
-    /// Kept beside it, in the share of what is under way: it can be made again.
+    /// Recomputable data that borrows from the working share.
     Spare,
-    /// Under way.
+    /// Short-lived memory of an operation in progress.
     Work,
 }
 
-/// Bytes held; given back when dropped.
+/// A memory reservation. It is released when dropped.
 #[derive(Debug)]
 pub struct Grant {
     bytes: u64,
@@ -71,18 +78,19 @@ pub struct Grant {
 }
 
 impl MemoryBudget {
-    /// A budget of `limit` bytes.
+    /// Creates a budget of `limit` bytes.
     pub fn new(limit: u64) -> Self {
         Self { inner: Arc::new(Inner { limit, used: Mutex::default(), freed: Notify::new() }) }
     }
 
-    /// The budget of a process that may take `memory` bytes in all: what is left beside the program itself.
+    /// Creates the budget of a process that may use `memory` bytes in total, after subtracting the process's own
+    /// overhead.
     pub fn of_process(memory: u64) -> Self {
         Self::new(memory - (memory / PROGRAM_SHARE).min(PROGRAM_MOST))
     }
 
-    /// Grants `bytes` to be kept, or nothing if they do not fit beside what is kept, what is under way and the share
-    /// of the latter.
+    /// Reserves cached memory. Returns `None` if it would not leave room for the working share, or for the working and
+    /// spare memory in use if that is larger.
     pub fn keep(&self, bytes: u64) -> Option<Grant> {
         let mut used = self.inner.used();
         let work = used.working.saturating_add(used.spare).max(self.work_share());
@@ -90,8 +98,8 @@ impl MemoryBudget {
         (total <= self.inner.limit).then(|| self.inner.grant(&mut used, bytes, Purpose::Keep))
     }
 
-    /// Grants `bytes` for what helps and can be made again, or nothing if they do not fit or would take more than three
-    /// quarters of the share of what is under way.
+    /// Reserves spare memory. Returns `None` if it exceeds the limit, or if spare memory would take more than three
+    /// quarters of the working share.
     pub fn spare(&self, bytes: u64) -> Option<Grant> {
         let mut used = self.inner.used();
         let fits = used.total().saturating_add(bytes) <= self.inner.limit;
@@ -99,11 +107,13 @@ impl MemoryBudget {
         (bytes == 0 || fits && few).then(|| self.inner.grant(&mut used, bytes, Purpose::Spare))
     }
 
-    /// Grants `bytes` for work, when they fit. Whoever asks while no other work holds a grant gets it at once, however
-    /// large: there is always one that goes on.
+    /// Reserves working memory, waiting until it fits.
+    ///
+    /// If no other working memory is reserved, the request succeeds immediately, whatever its size. One operation can
+    /// therefore always make progress.
     pub async fn work(&self, bytes: u64) -> Grant {
         loop {
-            // Listens before it looks, so that nothing given back in between is missed.
+            // Register for the notification before checking, so that a release in between is not missed.
             let freed = self.inner.freed.notified();
             if let Some(grant) = self.try_work(bytes) {
                 return grant;
@@ -112,34 +122,35 @@ impl MemoryBudget {
         }
     }
 
-    /// [`MemoryBudget::work`] without waiting: nothing where it would have to.
+    /// Reserves like [`MemoryBudget::reserve_working`], but returns `None` instead of waiting.
     pub fn try_work(&self, bytes: u64) -> Option<Grant> {
         let mut used = self.inner.used();
         let fits = used.total().saturating_add(bytes) <= self.inner.limit;
         (fits || used.working == 0).then(|| self.inner.grant(&mut used, bytes, Purpose::Work))
     }
 
-    /// Counts `bytes` that are there already and will go soon: others wait for them.
+    /// Reserves working memory even if it exceeds the limit. Use this for short-lived data that is already allocated,
+    /// so that other reservations wait for it.
     pub fn take(&self, bytes: u64) -> Grant {
         self.inner.grant(&mut self.inner.used(), bytes, Purpose::Work)
     }
 
-    /// Bytes granted now.
+    /// Returns the total number of reserved bytes.
     pub fn used(&self) -> u64 {
         self.inner.used().total()
     }
 
-    /// Bytes that nothing may be kept in.
+    /// Returns the number of bytes that cached data may not use.
     fn work_share(&self) -> u64 {
         (self.inner.limit / WORK_SHARE).min(WORK_MOST)
     }
 
-    /// Bytes that are kept now.
+    /// Returns the number of bytes reserved for cached data.
     pub fn kept(&self) -> u64 {
         self.inner.used().kept
     }
 
-    /// The limit in bytes.
+    /// Returns the limit in bytes.
     pub fn limit(&self) -> u64 {
         self.inner.limit
     }
@@ -147,7 +158,7 @@ impl MemoryBudget {
 
 impl Inner {
     fn used(&self) -> MutexGuard<'_, Used> {
-        // Two counters that are changed in one statement each: a panic elsewhere does not spoil them.
+        // Each counter is updated in a single statement, so a poisoned lock is safe to use.
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -159,7 +170,7 @@ impl Inner {
 }
 
 impl Grant {
-    /// Bytes held.
+    /// Returns the number of reserved bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -176,7 +187,7 @@ impl Drop for Grant {
     }
 }
 
-/// Reads `512MiB`, `2GB`, `1.5 GiB` or plain bytes.
+/// Parses a size such as `512MiB`, `2GB` or `1.5 GiB`. A number without a unit is in bytes.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
@@ -208,7 +219,7 @@ mod tests {
         assert_eq!((budget.used(), budget.kept()), (75, 75));
         drop(first);
         assert_eq!(budget.used(), 15);
-        // Work that holds more than its share leaves less to keep.
+        // Working memory beyond its share reduces what can be cached.
         let work = budget.take(80);
         assert!(budget.keep(6).is_none() && budget.keep(5).is_some());
         drop((work, second));
@@ -220,7 +231,7 @@ mod tests {
     async fn work_waits_for_room_and_one_always_goes_on() {
         let budget = MemoryBudget::new(100);
         let _kept = budget.keep(75).unwrap();
-        // More than there is, and nobody to wait for.
+        // This exceeds the limit, but there is no other working reservation to wait for.
         let large = budget.work(1000).await;
         let waiting = tokio::spawn({
             let budget = budget.clone();
@@ -244,7 +255,7 @@ mod tests {
         let spare = budget.spare(18).unwrap();
         assert!(budget.spare(1).is_none() && budget.spare(0).is_some());
         assert_eq!((budget.used(), budget.kept()), (93, 75));
-        // More than there is: it does not wait for what may stay for good.
+        // This exceeds the limit, but must not wait for spare memory, which may never be released.
         let work = budget.work(30).await;
         assert!(budget.try_work(1).is_none());
         drop((work, spare));

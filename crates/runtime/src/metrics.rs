@@ -1,5 +1,7 @@
-//! Metrics as Prometheus reads them: names `sheaf_*`, base units, and labels only from closed lists, so
-//! that the number of series is bounded. `docs/reference/metrics.md` lists every one.
+//! Prometheus metrics, built on the `prometheus-client` crate.
+//!
+//! Names start with `sheaf_` and use base units. Label values come from fixed lists, so the number of series is
+//! bounded. `docs/reference/metrics.md` lists every metric.
 
 mod named;
 
@@ -17,24 +19,24 @@ use prometheus_client::registry::{Metric, Registry};
 
 pub use named::{Figures, Named};
 
-/// Kernel ticks per second in `/proc/self/stat`: 100 on every Linux that Sheaf is built for.
+/// The clock ticks per second in `/proc/self/stat`. It is 100 on every Linux target that Sheaf supports.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// A number that only rises.
+/// An integer counter.
 pub type Count = Counter<u64>;
 
-/// A number that rises and falls.
+/// An integer gauge.
 pub type Level = Gauge<i64>;
 
-/// How many times one thing is another, in buckets.
+/// A histogram of ratios.
 pub type Ratios = Histogram;
 
-/// Seconds that add up.
+/// A counter of seconds.
 #[derive(Debug, Clone, Default)]
 pub struct Seconds(Counter<f64, AtomicU64>);
 
 impl Seconds {
-    /// Adds a span.
+    /// Adds a duration.
     pub fn add(&self, span: Duration) {
         self.0.inc_by(span.as_secs_f64());
     }
@@ -45,7 +47,7 @@ impl Seconds {
     }
 }
 
-/// Spans of time in buckets from 10 µs to about 84 s.
+/// A histogram of durations, with exponential buckets from 20 µs to about 84 s.
 #[derive(Debug, Clone)]
 pub struct Spans(Histogram);
 
@@ -57,7 +59,7 @@ impl Default for Spans {
 }
 
 impl Spans {
-    /// Takes in a span.
+    /// Records a duration.
     pub fn observe(&self, span: Duration) {
         self.0.observe(span.as_secs_f64());
     }
@@ -66,7 +68,7 @@ impl Spans {
 /// A label's name and its value.
 type Label = [(&'static str, &'static str); 1];
 
-/// One metric for each value of one label. The values are a closed list, and all are there from the start.
+/// A metric family with one label whose values come from a fixed list. All of its series are exported from the start.
 #[derive(Debug)]
 pub struct By<M> {
     family: Family<Label, M>,
@@ -81,21 +83,21 @@ impl<M> Clone for By<M> {
 }
 
 impl<M: Default + Clone> By<M> {
-    /// Of the value; one that is not in the list counts as the last of it.
+    /// Returns the metric for a label value. A value that is not in the list maps to the last entry.
     pub fn of(&self, value: &str) -> M {
         let known = self.values.iter().find(|known| **known == value).or(self.values.last()).copied().unwrap_or_default();
         self.family.get_or_create(&[(self.label, known)]).clone()
     }
 }
 
-/// The metrics of one process.
+/// The metrics registry of one process.
 #[derive(Debug)]
 pub struct Exposition {
     registry: Registry,
 }
 
 impl Exposition {
-    /// Those that every program has: what it is, since when it runs, and what it takes of the machine.
+    /// Creates a registry with the metrics that every process has: build information, uptime and resource usage.
     pub fn new(program: &'static str) -> Self {
         let mut registry = Registry::with_prefix("sheaf");
         let labels = vec![
@@ -103,46 +105,46 @@ impl Exposition {
             ("version", env!("CARGO_PKG_VERSION").to_owned()),
             ("numeric_version", sheaf_records::NUMERIC_VERSION.to_string()),
         ];
-        registry.register("build", "What runs here", Info::new(labels));
+        registry.register("build", "The program and its version", Info::new(labels));
         registry.register_collector(Box::new(Process { began: Instant::now() }));
         Self { registry }
     }
 
-    /// A number that only rises. Its name is shown with `_total` behind it.
+    /// Registers a counter. Its name is exported with the suffix `_total`.
     pub fn count(&mut self, name: &str, help: &str) -> Count {
         self.add(name, help, Count::default())
     }
 
-    /// A number that rises and falls.
+    /// Registers a gauge.
     pub fn level(&mut self, name: &str, help: &str) -> Level {
         self.add(name, help, Level::default())
     }
 
-    /// Seconds that add up. Its name is shown with `_total` behind it.
+    /// Registers a counter of seconds. Its name is exported with the suffix `_total`.
     pub fn seconds(&mut self, name: &str, help: &str) -> Seconds {
         let seconds = Seconds::default();
         self.registry.register(name, help, seconds.0.clone());
         seconds
     }
 
-    /// Spans of time in buckets.
+    /// Registers a histogram of durations.
     pub fn spans(&mut self, name: &str, help: &str) -> Spans {
         let spans = Spans::default();
         self.registry.register(name, help, spans.0.clone());
         spans
     }
 
-    /// Ratios in buckets from 1.5 to 100.
+    /// Registers a histogram of ratios, with buckets from 1.5 to 100.
     pub fn ratios(&mut self, name: &str, help: &str) -> Ratios {
         self.add(name, help, Histogram::new([1.5, 2.0, 3.0, 5.0, 10.0, 30.0, 100.0]))
     }
 
-    /// Numbers that only rise, one for each value of a label.
+    /// Registers a counter for each value of a label.
     pub fn counts(&mut self, name: &str, help: &str, label: &'static str, values: &'static [&'static str]) -> By<Count> {
         self.by(name, help, label, values)
     }
 
-    /// Numbers that rise and fall, one for each value of a label.
+    /// Registers a gauge for each value of a label.
     pub fn levels(&mut self, name: &str, help: &str, label: &'static str, values: &'static [&'static str]) -> By<Level> {
         self.by(name, help, label, values)
     }
@@ -163,7 +165,7 @@ impl Exposition {
         metric
     }
 
-    /// Everything in the OpenMetrics text format.
+    /// Returns all metrics in the OpenMetrics text format.
     pub fn text(&self) -> Result<String, String> {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry).map_err(|e| format!("write metrics: {e}"))?;
@@ -171,7 +173,7 @@ impl Exposition {
     }
 }
 
-/// What the operating system says of this process; nothing where there is no `/proc`.
+/// Collects the uptime and, where `/proc` exists, the resource usage of this process.
 #[derive(Debug)]
 struct Process {
     began: Instant,
@@ -180,14 +182,14 @@ struct Process {
 impl Collector for Process {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), std::fmt::Error> {
         let uptime = ConstGauge::new(self.began.elapsed().as_secs_f64());
-        let help = "Time since the process set its metrics up.";
+        let help = "Time since the process initialized its metrics.";
         uptime.encode(encoder.encode_descriptor("uptime_seconds", help, None, uptime.metric_type())?)?;
         let Some(usage) = Usage::of_this_process() else { return Ok(()) };
         let cpu = ConstCounter::new(usage.cpu_seconds);
         let help = "User and system time of all threads.";
         cpu.encode(encoder.encode_descriptor("process_cpu_seconds", help, None, cpu.metric_type())?)?;
         let levels = [
-            ("process_resident_memory_bytes", "Memory that stands in RAM.", usage.resident_bytes),
+            ("process_resident_memory_bytes", "Resident memory size.", usage.resident_bytes),
             ("process_threads", "Threads.", usage.threads),
             ("process_open_files", "Open file descriptors.", usage.open_files),
         ];
@@ -199,21 +201,21 @@ impl Collector for Process {
     }
 }
 
-/// What a process takes of the machine.
+/// The resource usage of a process.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Usage {
     /// User and system time of all threads.
     pub cpu_seconds: f64,
-    /// Memory that stands in RAM.
+    /// The resident set size.
     pub resident_bytes: u64,
-    /// Threads.
+    /// The number of threads.
     pub threads: u64,
     /// Open file descriptors.
     pub open_files: u64,
 }
 
 impl Usage {
-    /// Of this process; `None` where there is no `/proc`.
+    /// Reads the usage of this process. Returns `None` if there is no `/proc`.
     pub fn of_this_process() -> Option<Self> {
         let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
         let status = std::fs::read_to_string("/proc/self/status").ok()?;
@@ -223,7 +225,8 @@ impl Usage {
     }
 }
 
-/// Processor seconds and threads. The name in parentheses may hold anything, so fields count from behind it.
+/// Parses the CPU seconds and the thread count from `/proc/self/stat`. The command name may contain any character, so
+/// fields are counted from its closing parenthesis.
 fn read_stat(stat: &str) -> Option<(f64, u64)> {
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks = |at: usize| fields.get(at)?.parse::<u64>().ok();

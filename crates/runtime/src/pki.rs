@@ -21,39 +21,39 @@ pub use authority::{Authority, CA_CERTIFICATE, CA_KEY, Issued, NodeRequest, Orde
 pub use store::{write_new, write_over};
 pub use token::{MAX_TTL, Token, TokenError};
 
-/// Why the authority cannot do it, by what to do.
+/// An error from an operation on the certificate authority or its files.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PkiError {
-    /// Use the one that is there, or another folder.
-    #[error("{} exists already; an authority is never overwritten: every certificate it issued would be worthless. Use it, or choose another folder", path.display())]
+    /// The file already exists.
+    #[error("{} already exists; a certificate authority is never overwritten, because that would invalidate every certificate it issued; use it, or choose another directory", path.display())]
     Exists {
         /// The file.
         path: PathBuf,
     },
-    /// Look at the disk and permissions.
+    /// A file cannot be written.
     #[error("write {}: {reason}", path.display())]
     Write {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// Look at the authority's files.
+    /// A certificate or key file cannot be read or is invalid.
     #[error(transparent)]
     Files(#[from] TlsError),
-    /// Make an authority with `sheaf pki init`.
-    #[error("{} is not an authority of ours: {reason}", path.display())]
+    /// The directory does not hold a usable CA as created by `sheaf pki init`.
+    #[error("{} is not a valid Sheaf certificate authority: {reason}", path.display())]
     NotOurs {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// Correct what was asked for.
+    /// The requested certificate or token is invalid.
     #[error("{0}")]
     Order(String),
-    /// The library refused what passed our checks.
-    #[error("make a certificate: {0}")]
+    /// `rcgen` or the random number source failed on input that passed validation.
+    #[error("create a certificate: {0}")]
     Library(String),
 }
 
@@ -63,23 +63,25 @@ impl From<rcgen::Error> for PkiError {
     }
 }
 
-/// How a coordinator lets nodes in.
+/// The settings with which a coordinator enrolls nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Enrolling {
-    /// Folder of the authority, with its key.
+    /// The directory of the CA, including its key.
     pub dir: PathBuf,
-    /// How long a node's certificate is valid; it is renewed at two thirds of that, and at least once a day.
+    /// The lifetime of a node's certificate. It is renewed after two thirds of its lifetime or after a day, whichever
+    /// comes first.
     pub life: Duration,
 }
 
 impl Enrolling {
-    /// With certificates of two weeks: so long a coordinator may be away without losing its workers.
+    /// Uses the CA in `dir` with a certificate lifetime of two weeks. A coordinator can be down for about that long
+    /// before the certificates of its workers expire.
     pub fn at(dir: impl Into<PathBuf>) -> Self {
         Self { dir: dir.into(), life: Duration::from_secs(14 * 86_400) }
     }
 }
 
-/// The clock, seconds since 1970 UTC.
+/// Returns the current Unix time in seconds.
 pub(crate) fn unix_now() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs() as i64)
 }

@@ -3,14 +3,14 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// What a peer is to the cluster. People's roles (viewer, operator) come later.
+/// The role of an authenticated peer in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// Leads: a coordinator.
+    /// A coordinator process.
     Coordinator,
-    /// Computes: a worker process.
+    /// A worker process.
     Worker,
-    /// Asks: a person's program.
+    /// A user's client, such as the command line.
     Client,
 }
 
@@ -18,7 +18,7 @@ impl Role {
     /// All roles.
     pub const ALL: &'static [Role] = &[Role::Coordinator, Role::Worker, Role::Client];
 
-    /// Its name, as certificates and tokens write it.
+    /// Returns the name used in certificates and join tokens.
     pub fn name(self) -> &'static str {
         match self {
             Role::Coordinator => "coordinator",
@@ -27,7 +27,7 @@ impl Role {
         }
     }
 
-    /// A list of this role alone.
+    /// Returns a static slice that contains only this role.
     pub fn alone(self) -> &'static [Role] {
         match self {
             Role::Coordinator => &[Role::Coordinator],
@@ -48,6 +48,6 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Role::ALL.iter().find(|role| role.name() == text);
-        found.copied().ok_or_else(|| format!("`{text}` is no role: coordinator, worker or client"))
+        found.copied().ok_or_else(|| format!("unknown role `{text}`; expected coordinator, worker or client"))
     }
 }

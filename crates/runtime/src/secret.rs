@@ -1,8 +1,8 @@
-//! The secret of a cluster on loopback: another user of the machine cannot drive it. Handed to programs
-//! through the environment or a file that only its owner reads, never on a command line.
+//! Shared-secret authentication for a cluster on loopback, which keeps other users of the machine from controlling it.
 //!
-//! Whoever holds the secret itself may do everything; from it comes one secret per role, which opens
-//! that role's services alone. Workers are given theirs.
+//! The secret is passed through the environment or an owner-only file, never on a command line. The cluster secret
+//! grants every role. One secret per role is derived from it and grants only that role. Workers receive the secret of
+//! their role.
 
 use sha2::{Digest as _, Sha256};
 use tonic::metadata::{Ascii, MetadataValue};
@@ -12,7 +12,7 @@ use crate::role::Role;
 /// Environment variable that carries the secret to worker processes.
 pub const SECRET_VARIABLE: &str = "SHEAF_SECRET";
 
-/// 256 random bits as hex. Its text never reaches a log: `Debug` hides it.
+/// A bearer secret: 256 random bits in hex. `Debug` hides the value, so that it cannot reach a log.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
@@ -22,35 +22,35 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// A text that no header can carry, so no secret either.
+/// The secret is not a valid HTTP header value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the secret is empty or holds characters other than visible ASCII; give the text that `sheaf coordinator` wrote")]
+#[error("the secret is empty or contains characters other than visible ASCII; use the value that `sheaf coordinator` wrote")]
 pub struct Malformed;
 
 impl Secret {
-    /// A fresh secret from the operating system.
+    /// Generates a secret from the operating system's random number source.
     pub fn generate() -> std::io::Result<Self> {
         Ok(Self(hex(&random::<32>()?)))
     }
 
-    /// A secret that was handed over.
+    /// Wraps an existing secret.
     pub fn given(text: impl Into<String>) -> Self {
         Self(text.into())
     }
 
-    /// The secret that opens the services of one role.
+    /// Derives the secret of one role.
     #[must_use]
     pub fn of(&self, role: Role) -> Self {
         let digest = Sha256::new().chain_update("sheaf secret of a ").chain_update(role.name()).chain_update([0]);
         Self(hex(&digest.chain_update(&self.0).finalize()))
     }
 
-    /// The text, for the environment of a child process.
+    /// Returns the secret's value, for example for the environment of a child process.
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// The header that carries it.
+    /// Returns the value of the `authorization` header.
     pub(crate) fn header(&self) -> Result<MetadataValue<Ascii>, Malformed> {
         if self.0.is_empty() || !self.0.bytes().all(|b| b.is_ascii_graphic()) {
             return Err(Malformed);
@@ -60,13 +60,13 @@ impl Secret {
         Ok(value)
     }
 
-    /// Whether a header's bytes carry this secret. The time it takes does not tell where they differ.
+    /// Returns whether an `authorization` header holds this secret. The comparison takes constant time.
     pub fn matches(&self, header: &[u8]) -> bool {
         header.strip_prefix(b"Bearer ").is_some_and(|given| same(given, self.0.as_bytes()))
     }
 }
 
-/// Random bytes from the operating system.
+/// Returns random bytes from the operating system.
 pub(crate) fn random<const N: usize>() -> std::io::Result<[u8; N]> {
     use std::io::Read as _;
     let mut bytes = [0u8; N];
@@ -74,12 +74,12 @@ pub(crate) fn random<const N: usize>() -> std::io::Result<[u8; N]> {
     Ok(bytes)
 }
 
-/// Bytes as lower-case hex.
+/// Encodes bytes as lowercase hex.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-/// Compares without telling by its time where two texts differ.
+/// Compares two byte strings in a time that does not depend on where they differ.
 fn same(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |acc, (x, y)| acc | (x ^ y)) == 0
 }
@@ -107,7 +107,7 @@ mod tests {
         assert_eq!(format!("{secret:?} {header:?}"), "Secret(…) Sensitive");
         for bad in ["", "two words", "line\n"] {
             let text = Secret::given(bad).header().unwrap_err().to_string();
-            assert!(text.contains("empty or holds") && !text.contains("words"), "{text}");
+            assert!(text.contains("empty or contains") && !text.contains("words"), "{text}");
         }
     }
 }

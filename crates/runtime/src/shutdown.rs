@@ -1,27 +1,27 @@
-//! Being asked to end: SIGTERM or Ctrl-C once means finish and leave, twice means now.
+//! Graceful shutdown. The first SIGTERM or Ctrl-C asks the process to drain, and the second stops it immediately.
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-/// How urgently the process was asked to end.
+/// The kind of shutdown that has been requested, in increasing order of urgency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Asked {
-    /// Not at all.
+    /// No signal has been received.
     No,
-    /// Once: finish what is under way, then leave.
+    /// After the first signal: finish the work in progress, then exit.
     ToLeave,
-    /// Again: end at once.
+    /// After the second signal: exit immediately.
     ToStop,
 }
 
-/// Tells when the process is asked to end; clones see the same.
+/// Watches for shutdown requests. All clones see the same requests.
 #[derive(Debug, Clone)]
 pub struct Shutdown {
     asked: watch::Receiver<Asked>,
 }
 
 impl Shutdown {
-    /// Takes SIGTERM and SIGINT over for as long as the runtime lives.
+    /// Installs handlers for SIGTERM and SIGINT on the current tokio runtime.
     pub fn listen() -> std::io::Result<Self> {
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         let (sender, asked) = watch::channel(Asked::No);
@@ -33,30 +33,31 @@ impl Shutdown {
                 }
                 sender.send_replace(urgency);
             }
-            // Nothing is more urgent; the sender stays so that receivers go on to wait.
+            // There is no higher level. Keep the sender alive until all receivers are gone.
             sender.closed().await;
         });
         Ok(Self { asked })
     }
 
-    /// One that is asked by hand, for tests and for owners that end things themselves.
+    /// Creates a signal that is triggered through the returned sender, for tests and for callers that manage shutdown
+    /// themselves.
     pub fn by_hand() -> (watch::Sender<Asked>, Self) {
         let (sender, asked) = watch::channel(Asked::No);
         (sender, Self { asked })
     }
 
-    /// How urgently it has been asked so far.
+    /// Returns the most urgent request so far.
     pub fn so_far(&self) -> Asked {
         *self.asked.borrow()
     }
 
-    /// Resolves when it has been asked at least so urgently.
+    /// Waits for a request that is at least as urgent as `at_least`, and returns it.
     pub async fn asked(&mut self, at_least: Asked) -> Asked {
-        // Copied out: the guard must not live across the wait below.
+        // Copy the value, because the borrow guard must not be held across the `await` below.
         let asked = self.asked.wait_for(|asked| *asked >= at_least).await.map(|asked| *asked);
         match asked {
             Ok(asked) => asked,
-            // Nobody is left who could ask.
+            // The sender is gone, so no request can arrive.
             Err(_) => std::future::pending().await,
         }
     }

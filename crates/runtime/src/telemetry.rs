@@ -1,5 +1,4 @@
-//! Logs of all programs: lines on standard error, filtered by `SHEAF_LOG`, as text for people or as JSON
-//! for machines.
+//! Logging setup, based on `tracing`. Logs go to standard error as text or JSON, and are filtered by `SHEAF_LOG`.
 
 mod lines;
 
@@ -12,22 +11,22 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use self::lines::Lines;
 
-/// Environment variable that names the format of log lines; processes that are started inherit it.
+/// The environment variable that selects the log format. Child processes inherit it.
 pub const FORMAT_VARIABLE: &str = "SHEAF_LOG_FORMAT";
 
-/// What a log line looks like.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum LogFormat {
     /// `2026-11-22T03:50:26.123Z INFO worker joined worker=1 threads=2`.
     #[default]
     Text,
-    /// One JSON object: `ts`, `level`, `target`, `message`, then the fields of the event and of the spans
-    /// around it (`job`, `phase`, `stage`, `step`, `worker` …) side by side.
+    /// One flat JSON object per line: `ts`, `level`, `target` and `message`, followed by the fields of the event and of
+    /// its enclosing spans, such as `job`, `phase`, `stage`, `step` and `worker`.
     Json,
 }
 
 impl LogFormat {
-    /// The name that people type.
+    /// Returns the name used on the command line.
     pub fn name(self) -> &'static str {
         match self {
             LogFormat::Text => "text",
@@ -48,10 +47,10 @@ impl FromStr for LogFormat {
     }
 }
 
-/// The format of the program's log, once it is set up.
+/// The log format of this process, once logging is initialized.
 static CHOSEN: OnceLock<LogFormat> = OnceLock::new();
 
-/// Sets the program's log up in a format; the first call wins. `default` applies without `SHEAF_LOG`.
+/// Initializes logging. Only the first call has an effect. The filter `default` applies if `SHEAF_LOG` is not set.
 pub fn init(default: &str, format: LogFormat) {
     let (filter, wrong) = match std::env::var("SHEAF_LOG") {
         Ok(text) => match EnvFilter::try_new(quiet_engine(&text)) {
@@ -61,21 +60,22 @@ pub fn init(default: &str, format: LogFormat) {
         Err(_) => (EnvFilter::new(quiet_engine(default)), None),
     };
     let format = *CHOSEN.get_or_init(|| format);
-    // A second initialisation (tests in one process) keeps the first.
+    // This fails if a subscriber is already installed, as in tests that share a process. The first one stays.
     let _ = tracing_subscriber::registry().with(filter).with(Lines::new(format, std::io::stderr)).try_init();
     if let Some(error) = wrong {
-        tracing::error!(%error, "SHEAF_LOG is no filter such as info or warn,sheaf_worker=debug; warnings are shown");
+        tracing::error!(%error, "SHEAF_LOG is not a valid filter, such as `info` or `warn,sheaf_worker=debug`; using `warn`");
     }
 }
 
-/// The query engine speaks of every task, and warns of what we mend: it is heard only by who names it.
+/// Turns off the logs of each Ballista crate that `filter` does not name. Ballista logs every task, and warns about
+/// failures that Sheaf recovers from.
 fn quiet_engine(filter: &str) -> String {
     let engine = ["ballista_core", "ballista_executor", "ballista_scheduler"];
     let quiet = engine.iter().filter(|name| !filter.contains(**name)).map(|name| format!(",{name}=off"));
     quiet.fold(filter.to_owned(), |all, one| all + &one)
 }
 
-/// The format of this program's log, for processes that it starts.
+/// Returns the log format of this process, to pass on to child processes.
 pub fn format() -> LogFormat {
     CHOSEN.get().copied().unwrap_or_default()
 }

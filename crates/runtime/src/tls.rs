@@ -1,15 +1,15 @@
-//! TLS between nodes: version 1.3 only, certificates of the cluster's own authority on both sides.
+//! Mutual TLS 1.3 between nodes, using rustls and certificates from the cluster's certificate authority (CA).
 //!
-//! | file | what it does |
+//! | file | content |
 //! |---|---|
-//! | `tls/files.rs` | reads and checks certificates and keys, so that what is wrong is said at the start |
-//! | `tls/leaf.rs` | what a certificate says of its holder: name, role, validity |
-//! | `tls/peer.rs` | trust in whoever the authority gave a certificate, wherever it runs |
-//! | `tls/pinned.rs` | trust in an authority by its fingerprint alone, for joining |
-//! | `tls/reload.rs` | the listening side's certificate, read again when its files change |
-//! | `tls/verifier.rs` | what both kinds of trust have in common |
+//! | `tls/files.rs` | loads and validates certificates and keys, so that errors are reported at startup |
+//! | `tls/leaf.rs` | parses the name, role and validity period from a certificate |
+//! | `tls/peer.rs` | verifies workers, without a host name check |
+//! | `tls/pinned.rs` | verifies a coordinator against a pinned CA fingerprint, for enrollment |
+//! | `tls/reload.rs` | reloads the server certificate when its files change |
+//! | `tls/verifier.rs` | the rustls adapter shared by both custom verifiers |
 //!
-//! Sessions are never resumed: a resumed one would not look at the peer's certificate again.
+//! Session resumption is disabled, because a resumed session would not verify the peer's certificate again.
 
 mod files;
 mod leaf;
@@ -34,33 +34,33 @@ pub use leaf::{Leaf, fingerprint};
 pub use reload::ServerTls;
 use verifier::Verifier;
 
-/// What both sides speak inside.
+/// The ALPN protocol: HTTP/2.
 const ALPN: &[u8] = b"h2";
 
-/// Why TLS cannot be had with what was given. The text says what to do.
+/// An error in the TLS configuration or its files.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
     #[error("read the {what} {}: {reason}", path.display())]
     Read {
-        /// Certificate, key or authority.
+        /// The kind of file: certificate, private key or CA certificate.
         what: &'static str,
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// A file does not hold what it should.
-    #[error("{} holds no {what} as PEM: {reason}", path.display())]
+    /// A file does not have the expected content.
+    #[error("{} does not contain a valid {what} in PEM format: {reason}", path.display())]
     Content {
-        /// Certificate, key or authority.
+        /// The kind of file: certificate, private key or CA certificate.
         what: &'static str,
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// Others can read the key.
+    /// Other users can access the key file.
     #[error("the key {} can be read by others (mode {mode:03o}); run `chmod 600 {}`, and issue a new certificate if someone may have read it", path.display(), path.display())]
     Exposed {
         /// The file.
@@ -68,27 +68,27 @@ pub enum TlsError {
         /// Its permission bits.
         mode: u32,
     },
-    /// The certificate's time is over.
+    /// The certificate has expired.
     #[error("the certificate {} of `{name}` expired {ago} ago; issue a new one with `sheaf pki issue`, or correct this machine's clock", path.display())]
     Expired {
         /// The file.
         path: PathBuf,
-        /// Whose.
+        /// The name in the certificate.
         name: String,
-        /// Since when, for people.
+        /// The time since expiry, formatted for display.
         ago: String,
     },
-    /// The certificate's time has not come.
+    /// The certificate is not valid yet.
     #[error("the certificate {} of `{name}` is not valid for another {until}; correct this machine's clock", path.display())]
     NotYet {
         /// The file.
         path: PathBuf,
-        /// Whose.
+        /// The name in the certificate.
         name: String,
-        /// For how long not, for people.
+        /// The time until it becomes valid, formatted for display.
         until: String,
     },
-    /// The key is another certificate's.
+    /// The key does not match the certificate.
     #[error("the key {} does not belong to the certificate {}", key.display(), certificate.display())]
     KeyMismatch {
         /// The certificate's file.
@@ -96,30 +96,30 @@ pub enum TlsError {
         /// The key's file.
         key: PathBuf,
     },
-    /// Another authority issued it.
+    /// The certificate does not chain to the configured CA.
     #[error("the certificate {} was not issued by the authority in {}: {reason}", certificate.display(), ca.display())]
     WrongAuthority {
         /// The certificate's file.
         certificate: PathBuf,
-        /// The authority's file.
+        /// The CA certificate's file.
         ca: PathBuf,
-        /// What the check said.
+        /// The verification error.
         reason: String,
     },
-    /// It cannot stand for what it is to stand for.
+    /// The certificate is for another role.
     #[error("the certificate {} of `{name}` is for the role {found}, not {expected}; issue one with `sheaf pki issue --role {expected}`", path.display())]
     WrongRole {
         /// The file.
         path: PathBuf,
-        /// Whose.
+        /// The name in the certificate.
         name: String,
-        /// What it has.
+        /// The role in the certificate.
         found: String,
-        /// What it needs.
+        /// The required role.
         expected: Role,
     },
-    /// The library refused what passed our checks.
-    #[error("set TLS up: {0}")]
+    /// rustls rejected a configuration that passed validation.
+    #[error("configure TLS: {0}")]
     Library(String),
 }
 
@@ -129,12 +129,12 @@ impl From<rustls::Error> for TlsError {
     }
 }
 
-/// The one crypto provider: given to every configuration, so that no process-wide default is needed.
+/// Returns the `ring` crypto provider. It is passed to every configuration, so no process-wide default is needed.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// The side that dials.
+/// Returns the client configuration for connecting to a coordinator.
 pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, TlsError> {
     let material = files.load()?;
     let config = ClientConfig::builder_with_provider(provider())
@@ -144,7 +144,8 @@ pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, TlsError> 
     Ok(with_client_habits(config))
 }
 
-/// The side that dials when all it has is a fingerprint: it shows no certificate of its own.
+/// Returns the client configuration for enrollment, which pins the CA by its fingerprint and presents no client
+/// certificate.
 pub(crate) fn joining_config(fingerprint: &str) -> Result<ClientConfig, TlsError> {
     let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -154,7 +155,8 @@ pub(crate) fn joining_config(fingerprint: &str) -> Result<ClientConfig, TlsError
     Ok(with_client_habits(config))
 }
 
-/// As [`client_config`], for a peer that is known by its role and not by its address.
+/// Returns a configuration like [`client_config`] that does not check the host name. The caller checks the peer's role
+/// instead.
 pub(crate) fn peer_config(files: &TlsFiles) -> Result<ClientConfig, TlsError> {
     let material = files.load()?;
     let config = ClientConfig::builder_with_provider(provider())
@@ -171,8 +173,10 @@ fn with_client_habits(mut config: ClientConfig) -> ClientConfig {
     config
 }
 
-/// The side that listens: a peer may come without a certificate (it can then do nothing but enrol), but
-/// one that it shows must be of our authority and valid, or there is no connection.
+/// Returns the server configuration.
+///
+/// A client may connect without a certificate, in which case it can only enroll. A certificate that it does present
+/// must be valid and issued by the cluster's CA, or the handshake fails.
 fn server_config(files: &TlsFiles, role: Role) -> Result<ServerConfig, TlsError> {
     let material = files.check(role)?;
     let verifier = WebPkiClientVerifier::builder_with_provider(material.roots, provider())
@@ -180,7 +184,7 @@ fn server_config(files: &TlsFiles, role: Role) -> Result<ServerConfig, TlsError>
         .build()
         .map_err(|e| TlsError::Library(e.to_string()))?;
     let mut chain = material.chain;
-    // A joiner knows the authority by its fingerprint alone: it must get to see it.
+    // An enrolling node only knows the CA's fingerprint, so the chain must include the CA certificate.
     for authority in material.authorities {
         if !chain.contains(&authority) {
             chain.push(authority);

@@ -1,4 +1,4 @@
-//! Alerts to a webhook. Its address is a secret, and stands in no message.
+//! Webhook delivery of alerts. The URL is a secret, so it never appears in errors or logs.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use sheaf_records::alert::Alert;
 use sheaf_records::fault::chain;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Pauses of who has nowhere to keep an alert.
+/// The delays between retries, for callers that cannot persist an alert and retry later.
 const PAUSES_MS: [u64; 3] = [200, 1000, 5000];
 
 /// The request body that a webhook expects.
@@ -38,7 +38,7 @@ impl WebhookFormat {
     }
 }
 
-/// Why an alert was not delivered.
+/// An error while delivering an alert.
 #[derive(Debug, thiserror::Error)]
 pub enum DeliveryError {
     /// Sending the same alert again would fail again.
@@ -49,7 +49,7 @@ pub enum DeliveryError {
     Transient(String),
 }
 
-/// Where alerts go.
+/// An HTTP endpoint that receives alerts.
 #[derive(Clone)]
 pub struct Webhook {
     url: Url,
@@ -67,7 +67,7 @@ impl Webhook {
     /// Creates a webhook for an `https` address, or an `http` address on this machine. `authorization` is the value of the
     /// header of that name.
     pub fn new(address: &str, format: WebhookFormat, authorization: Option<&str>) -> Result<Self, String> {
-        let url = Url::parse(address.trim()).map_err(|e| format!("the webhook's address is no URL: {e}"))?;
+        let url = Url::parse(address.trim()).map_err(|e| format!("the webhook address is not a valid URL: {e}"))?;
         let is_here = url.host_str().is_some_and(|host| {
             host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
         });
@@ -107,7 +107,7 @@ impl Webhook {
     pub async fn insist(&self, alert: &Alert) -> Result<(), String> {
         for pause in PAUSES_MS {
             match self.send(alert).await {
-                Err(DeliveryError::Transient(why)) => tracing::debug!(why, "an alert is sent again"),
+                Err(DeliveryError::Transient(why)) => tracing::debug!(why, "retrying alert delivery"),
                 outcome => return outcome.map_err(|error| error.to_string()),
             }
             tokio::time::sleep(Duration::from_millis(pause)).await;

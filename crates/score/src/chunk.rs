@@ -1,5 +1,7 @@
-//! Writing what becomes of a run of shards into Parquet files: the one function behind predictions and written
-//! stages, on workers and without any cluster. The bytes depend on the rows alone.
+//! Writes a chunk (a range of shards) as Parquet files.
+//!
+//! Predictions, prepared rows and feature matrices are all written this way, on workers and in a single process. The
+//! bytes depend only on the rows.
 
 mod partitioned;
 
@@ -24,33 +26,33 @@ use sheaf_records::fault::Fault;
 use sheaf_records::output::StagedFile;
 use sheaf_records::retry;
 
-/// Attempts of this process so far.
+/// Number of write attempts in this process, used for unique temporary file names.
 static ATTEMPTS: AtomicU64 = AtomicU64::new(0);
 
-/// Rows written together into one row group.
+/// Maximum number of rows in a row group.
 const ROW_GROUP_ROWS: usize = 1 << 20;
 
-/// Bytes of a row group, as they stand before they are written, from which on it is closed early.
+/// In-memory size in bytes at which a row group is closed early.
 pub const ROW_GROUP_BYTES: usize = 64 << 20;
 
-/// Where chunks are written.
+/// The destination of written chunks.
 #[derive(Debug)]
 pub enum Place {
-    /// A folder of this machine.
+    /// A local directory.
     Folder(PathBuf),
-    /// An object store; a file is made on this machine first.
+    /// An object store. Each file is written locally and then uploaded.
     Store {
         /// The stores of this process.
         stores: Stores,
-        /// Its location there.
+        /// The destination's location in the store.
         location: String,
-        /// Where files are made.
+        /// The local directory for files that await upload.
         scratch: Scratch,
     },
 }
 
 impl Place {
-    /// A location that this process may write.
+    /// Opens `to` as a destination, checking that this process may write there.
     pub fn open(stores: &Stores, to: &str) -> Result<Self, Fault> {
         if !is_remote(to) {
             let folder = stores.folder(to)?;
@@ -58,21 +60,22 @@ impl Place {
             return Ok(Self::Folder(folder));
         }
         stores.canonical(to)?;
-        let scratch = Scratch::new(None, "sheaf-write-").map_err(|e| disk(Path::new("the temporary folder"), e))?;
+        let scratch = Scratch::new(None, "sheaf-write-").map_err(|e| disk(Path::new("the temporary directory"), e))?;
         Ok(Self::Store { stores: stores.clone(), location: to.to_owned(), scratch })
     }
 }
 
-/// Rows that were made, and what was counted of them if they are watched.
+/// The number of output rows, and their drift counts if they are monitored.
 pub type Made = (u64, Option<Tally>);
 
-/// Scores `shards` for what is counted alone.
+/// Scores `shards` only to compute their drift counts, without writing anything.
 pub async fn watch_chunk(reader: &Reader, rows: &CompiledRows, shards: Range<u32>) -> Result<Made, Fault> {
     make(reader, rows, shards, |_| Ok(())).await
 }
 
-/// Writes `shards` into `place` as the files of `chunk`, each of which appears atomically. That is one file, except in a Delta
-/// table, which gets separate files for its partitions and no empty ones.
+/// Writes `shards` to `destination` as the files of `chunk`, each of which is committed atomically.
+///
+/// A chunk is one file, except in a Delta table, which gets separate files for its partitions and no empty ones.
 pub async fn write_chunk(
     reader: &Reader,
     rows: &CompiledRows,
@@ -134,7 +137,7 @@ async fn write(
     path: &Path,
     layout: Option<&DeltaLayout>,
 ) -> Result<(Option<FileDescription>, Made), Fault> {
-    // The first rows say how columns are encoded.
+    // The first batch determines the column encodings.
     let open = |first: &RecordBatch| {
         let properties = encoding::properties(first, first.num_rows()).set_max_row_group_row_count(Some(ROW_GROUP_ROWS));
         let file = File::create(path).map_err(|e| disk(path, e))?;
@@ -163,6 +166,7 @@ async fn write(
     Ok((description.transpose().map_err(|e| Fault::internal(format!("compute the statistics of a file: {e}")))?, written))
 }
 
+/// Transforms `shards` and passes each output batch to `each`.
 async fn make(
     reader: &Reader,
     rows: &CompiledRows,
@@ -181,7 +185,7 @@ async fn make(
     Ok((count, tally))
 }
 
-/// A shard in pieces of at most so many rows.
+/// Splits a shard into slices of at most `max_rows` rows.
 fn pieces(shard: &PreparedShard, most: usize) -> impl Iterator<Item = PreparedShard> {
     let rows = shard.batch.num_rows();
     (0..rows).step_by(most).map(move |first| {

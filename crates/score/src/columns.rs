@@ -1,4 +1,5 @@
-//! The columns of a request as Arrow arrays. [`sheaf_dataflow::convert`] gives them the types of training.
+//! Conversion of a request's JSON, CSV or Arrow columns to Arrow arrays. [`sheaf_dataflow::convert`] converts them to
+//! their training types.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use sheaf_records::fault::{Fault, Kind};
 
 /// The rows of a request.
 pub enum Given {
-    /// JSON values by column, equally many in each. The fields of objects are columns too: `user.age` is `user_age`.
+    /// JSON values by column, with the same number in each. The fields of objects are columns too: `user.age` is
+    /// `user_age`.
     Values(BTreeMap<String, Vec<Value>>),
     /// The fields of a CSV body by column, as strings.
     Fields(BTreeMap<String, Vec<Value>>),
@@ -23,9 +25,9 @@ pub enum Given {
     Batch(RecordBatch),
 }
 
-/// How the table that a model was trained on was written.
+/// The format of the table that a model was trained on.
 pub(crate) struct TrainingFormat {
-    /// How values were spelled in text.
+    /// The options for parsing values from strings.
     pub spelling: CsvOptions,
     /// Whether it was JSON. There, a null field may be left out, and a text column may hold numbers and booleans.
     pub is_json: bool,
@@ -93,7 +95,7 @@ fn nested_value<'a>(record: &'a Value, name: &str) -> Option<&'a Value> {
     record.get(name).or_else(|| splits(name).find_map(|(outer, inner)| nested_value(record.get(outer)?, inner)))
 }
 
-/// Returns the values of each request column that provides the column `name`, either by itself or as a field of objects.
+/// Returns the values of each request column that provides the column `name`, either directly or as a nested field.
 fn spellings<'a>(columns: &'a BTreeMap<String, Vec<Value>>, name: &str) -> Vec<Vec<&'a Value>> {
     let nested = splits(name).filter_map(|(outer, inner)| {
         let values: Vec<Option<&Value>> = columns.get(outer)?.iter().map(|record| nested_value(record, inner)).collect();
@@ -102,12 +104,12 @@ fn spellings<'a>(columns: &'a BTreeMap<String, Vec<Value>>, name: &str) -> Vec<V
     columns.get(name).map(|flat| flat.iter().collect()).into_iter().chain(nested).collect()
 }
 
-/// Merges the spellings of a column. Each row may use any one of them.
+/// Merges the sources of a column. Each row may use any one of them.
 fn merge<'a>(name: &str, mut spellings: Vec<Vec<&'a Value>>) -> Result<Option<Vec<&'a Value>>, Fault> {
     let Some(mut merged) = spellings.pop() else { return Ok(None) };
     for (row, value) in spellings.iter().flat_map(|other| other.iter().enumerate()).filter(|(_, value)| !value.is_null()) {
         if !merged[row].is_null() {
-            return Err(Fault::new(Kind::Data, format!("row {}: two fields make the column `{name}`; remove one", row + 1)));
+            return Err(Fault::new(Kind::Data, format!("row {}: two fields map to the column `{name}`; remove one", row + 1)));
         }
         merged[row] = value;
     }
@@ -199,7 +201,7 @@ fn convert_json(field: &Field, values: &[&Value], format: &TrainingFormat) -> Re
     }
 }
 
-/// Returns a column of predictions as JSON values. Floats keep their bits.
+/// Returns a column of predictions as JSON values. Floats round-trip exactly.
 pub fn values(array: &ArrayRef) -> Result<Vec<Value>, Fault> {
     let strict = CastOptions { safe: false, ..CastOptions::default() };
     let as_type = |to| cast_with_options(array, &to, &strict).map_err(Fault::internal);

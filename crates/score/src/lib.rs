@@ -1,5 +1,7 @@
-//! A stored model at work, for workers, `sheaf predict` and `sheaf serve` alike: over shards ([`chunk`]), over the rows of a
-//! request ([`model`]), and what is seen on the way ([`watcher`]). It knows no cluster and listens nowhere.
+//! Scoring with stored models, shared by workers, `sheaf predict` and `sheaf serve`.
+//!
+//! [`chunk`] scores shards into Parquet files, [`model`] scores the rows of a request, and [`watcher`] monitors drift.
+//! This crate has no cluster or network server code.
 
 pub mod chunk;
 pub mod columns;
@@ -12,13 +14,14 @@ use sheaf_dataflow::score::Scorer;
 use sheaf_records::artifact::Artifact;
 use sheaf_records::order::Predict;
 
-/// Features and model with what an order wants carried along.
+/// Returns the scorer for a prediction request: the artifact's pipeline and model, with the requested output columns.
 pub fn scorer(artifact: Artifact, order: &Predict) -> Scorer {
     let (key, keep, details) = (order.job.columns.key.clone(), order.keep.clone(), order.details.clone());
     Scorer { key, keep, details, expected: artifact.expected, ..Scorer::new(artifact.pipeline, artifact.model) }
 }
 
-/// The same as what is written of prepared rows of these columns, counted for a watcher.
+/// Returns the output transform that scores rows with the schema `prepared`, and counts them for `monitor` if there is
+/// one.
 pub fn rows(artifact: Artifact, order: &Predict, watcher: Option<&watcher::Watcher>, prepared: &Schema) -> Rows {
     Rows::Scores(Box::new(scorer(artifact, order).watching(watcher.map(|watcher| watcher.watch.clone()), prepared)))
 }

@@ -1,4 +1,4 @@
-//! One version of a model, opened once for the rows of many requests.
+//! Online scoring: a model version that is loaded and planned once, and then scores the rows of many requests.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,39 +21,40 @@ use sheaf_records::registry::{Record, Registry};
 use crate::columns::{Given, TrainingFormat};
 use crate::watcher::Watcher;
 
-/// For so long a query that asks for the time goes on with one answer.
+/// How long the plan of a query that uses the current time is reused before it is replanned.
 const NOW_HOLDS_NS: i64 = 1_000_000_000;
 
-/// A model that is ready.
+/// A model that is loaded and ready to score.
 pub struct Opened {
-    /// Where it comes from.
+    /// The model's registry record.
     pub record: Record,
-    /// Who watches its rows, and what was counted since somebody took that.
+    /// The drift monitor and the counts since the last observation, if the model is monitored.
     pub watched: Option<(Watcher, Arc<Mutex<Tally>>)>,
-    /// Takes prepared rows.
+    /// The scoring plan for prepared rows.
     pub prepared: Arc<Entrance>,
-    /// Takes the rows of its table, as of a time; or why there is none.
+    /// The scoring plan for raw table rows and the time at which it was made, or the reason why there is none.
     table: Result<Mutex<(i64, Arc<Entrance>)>, String>,
     asks_time: bool,
     scorer: Scorer,
     stores: Stores,
 }
 
-/// A way for rows into a model.
+/// The plan for scoring one kind of input: prepared rows or raw table rows.
 pub struct Entrance {
-    /// The columns that must be given, in the order of training.
+    /// The required columns, in training order.
     pub needs: Vec<FieldRef>,
     /// The columns of a matrix without column names. For an imported model, these are the columns that its library
     /// takes, including those that its pipeline drops.
     pub matrix_columns: Vec<FieldRef>,
-    /// All that are planned with, and whether one is looked at.
+    /// The full input schema of the plan, and whether each column is read.
     columns: (SchemaRef, Vec<bool>),
     format: TrainingFormat,
     passing: Passing,
 }
 
 impl Opened {
-    /// Loads and plans the model of a record. `watches`: absent, it is watched if its job says how.
+    /// Loads and plans the model of `record`. If `monitored` is `None`, the model is monitored when its job has a
+    /// `monitor` section.
     pub async fn open(registry: &Registry, record: Record, watches: Option<bool>) -> Result<Self, Fault> {
         let (stores, now_ns) = (registry.shelf().stores.clone(), sheaf_records::now_ns());
         let artifact = Artifact::load(&registry.documents(), &record.artifact, &record.sha256).await?;
@@ -78,8 +79,9 @@ impl Opened {
         Ok(opened)
     }
 
-    /// Whether callers would have to prepare rows for one of the two and not for the other. Columns may have the same names
-    /// before and after that, so that nobody would notice.
+    /// Returns whether one model requires callers to prepare the rows while the other prepares them itself.
+    ///
+    /// Columns can have the same names before and after preparation, so swapping such models could go unnoticed.
     pub fn takes_other_rows_than(&self, other: &Opened) -> bool {
         let leaves_sql = |opened: &Opened| {
             let job = &opened.record.job;
@@ -88,12 +90,13 @@ impl Opened {
         (leaves_sql(self) && other.table.is_ok()) || (leaves_sql(other) && self.table.is_ok())
     }
 
-    /// Why it takes prepared rows only.
+    /// Returns the reason why the model accepts only prepared rows, if that is the case.
     pub fn only_prepared(&self) -> Option<&str> {
         self.table.as_ref().err().map(String::as_str)
     }
 
-    /// The way for rows of its table, through its own SQL; where there is none, that for prepared rows.
+    /// Returns the plan for raw table rows, which applies the model's SQL. Falls back to the plan for prepared rows if
+    /// there is none.
     pub async fn entrance(&self) -> Result<Arc<Entrance>, Fault> {
         let Ok(table) = &self.table else { return Ok(Arc::clone(&self.prepared)) };
         let (now_ns, (planned_ns, entrance)) =
@@ -138,7 +141,7 @@ fn training_format(record: &Record) -> TrainingFormat {
     TrainingFormat { spelling: training_spelling(&record.tables), is_json }
 }
 
-/// What the features read, the offset, and what slices.
+/// Returns the schema of prepared input rows: the feature inputs, the offset, and the monitoring slice columns.
 fn prepared_columns(record: &Record, scorer: &Scorer) -> SchemaRef {
     let mut inputs = scorer.pipeline.inputs.clone();
     let original = original_columns(record);
@@ -181,15 +184,16 @@ impl Entrance {
         Arc::new(Self { needs, matrix_columns, columns: (columns, read), format, passing })
     }
 
-    /// The columns that come out.
+    /// Returns the output schema.
     pub fn gives(&self) -> SchemaRef {
         self.passing.schema()
     }
 
-    /// Scores rows: one for each, in their order; nulls where the query drops one. Columns that are not needed are not looked at.
+    /// Returns one output row for each input row, in order, with nulls where the query drops a row. Unused columns are
+    /// ignored.
     ///
     /// # Errors
-    /// Of the kind `Data`: a column is missing, or a value is none of its column's type.
+    /// Returns a `Data` fault if a column is missing or a value cannot be converted to its column's type.
     pub fn score(&self, given: &Given) -> Result<RecordBatch, Fault> {
         let (refused, rows) = (|message: String| Fault::new(Kind::Data, message), given.rows());
         if rows == 0 {
@@ -206,9 +210,9 @@ impl Entrance {
             let mut spare = given.names();
             spare.retain(|name| self.needs.iter().all(|field| field.name().as_str() != *name));
             let near = missing.iter().find_map(|name| Some((name, nearest(name, spare.iter().copied())?)));
-            let near = near.map_or_else(String::new, |(name, near)| format!("; did you mean `{name}` by `{near}`?"));
+            let near = near.map_or_else(String::new, |(name, near)| format!("; did you mean `{name}` instead of `{near}`?"));
             return Err(refused(format!(
-                "the model reads `{}`, which the rows do not have; write null where a value is not known{near}",
+                "the model reads `{}`, which the rows do not have; send null for a missing value{near}",
                 missing.join("`, `")
             )));
         }

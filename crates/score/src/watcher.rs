@@ -1,4 +1,7 @@
-//! From a model's training profile to what is counted, and from the counts to an observation with its limits judged.
+//! Drift and fairness monitoring.
+//!
+//! The model's training profile determines the bins into which scored rows are counted. The counts are then turned into
+//! an observation: metrics, checked against their thresholds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,11 +20,11 @@ use sheaf_records::order::Predict;
 use sheaf_records::profile::TrainingProfile;
 use sheaf_records::registry::{Record, Registry, name_of};
 
-/// Watches one version of a model.
+/// Monitors one version of a model.
 pub struct Watcher {
-    /// What is counted.
+    /// The columns and slices to count.
     pub watch: Arc<Watch>,
-    /// Its limits.
+    /// The thresholds.
     pub monitor: Monitor,
     model: String,
     task: Task,
@@ -29,10 +32,10 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// For the model of a record, by a section `monitor` or the usual limits.
+    /// Creates a monitor for the model of `record`, using the given `monitor` section or the default thresholds.
     ///
     /// # Errors
-    /// Nothing is known of the model's training rows, or a limit names what the model does not have.
+    /// Returns an error if the model has no training profile, or if a threshold names an unknown column or class.
     pub async fn open(
         registry: &Registry,
         record: &Record,
@@ -41,8 +44,8 @@ impl Watcher {
     ) -> Result<Self, Fault> {
         let model = record.pinned();
         let profile = record.training_profile.as_ref().ok_or_else(|| {
-            let error = JobError::at("monitor", format!("nothing is known of the rows that {model} was trained on"));
-            error.hint("it was imported, or trained by version 0.1: train it again; `sheaf models compare` measures any model")
+            let error = JobError::at("monitor", format!("{model} has no profile of its training data"));
+            error.hint("it was imported or trained by version 0.1; train it again, or evaluate it with `sheaf models compare`, which works for any model")
         })?;
         let profile: TrainingProfile = registry.documents().get(profile).await?;
         let monitor = monitor.cloned().unwrap_or_default().or_usual();
@@ -64,13 +67,14 @@ impl Watcher {
         Ok(Self { watch: Arc::new(watch), monitor, model, task: artifact.model.task(), favours_positive })
     }
 
-    /// For the rows of an order, if they are watched.
+    /// Creates the monitor for a prediction request, or returns `None` if its rows are not monitored.
     pub async fn of_order(registry: &Registry, order: &Predict, artifact: &Artifact) -> Result<Option<Self>, Fault> {
         let Some(model) = &order.watched else { return Ok(None) };
         Self::open(registry, &registry.resolve(model).await?, artifact, order.job.monitor.as_deref()).await.map(Some)
     }
 
-    /// What a count says. `id` tells this look from all others; `source` is who scored.
+    /// Computes the metrics of `tally` and checks them against the thresholds. `id` uniquely identifies the
+    /// observation, and `source` names what scored the rows.
     pub fn observe(&self, tally: &Tally, id: &str, source: &str, now_ns: i64) -> Observation {
         let (model, at) = (self.model.clone(), sheaf_records::written_time(now_ns));
         let mut seen =
@@ -86,15 +90,16 @@ impl Watcher {
         let (inputs, outputs) = pairs.split_at(self.watch.inputs.len());
         self.monitor.drift.iter().for_each(|bound| judge(bound, inputs, &mut seen));
         self.monitor.prediction.iter().for_each(|bound| judge(bound, outputs, &mut seen));
-        // Bonferroni: all tests together cry out for nothing no more often than the rate says. A rate of 1 excuses nothing.
+        // Apply the Bonferroni correction, so that the overall false alarm rate stays within `rate`. A rate of 1
+        // disables the significance test.
         let (tests, rate) = (seen.limits.iter().filter(|limit| limit.p_value.is_some()).count(), self.monitor.alarm_rate());
         for limit in seen.limits.iter_mut().filter(|limit| !limit.passed && rate < 1.0) {
             limit.passed = limit.p_value.is_some_and(|p| p * tests as f64 > rate);
-            seen.notes.extend(limit.passed.then(|| format!("{limit}; among {} rows that may be chance", tally.rows)));
+            seen.notes.extend(limit.passed.then(|| format!("{limit}; this is not statistically significant with {} rows", tally.rows)));
         }
         for column in &self.watch.slices {
             match tally.slices.get(column) {
-                None => seen.notes.push(format!("no slices by `{column}`: the rows have no values of it")),
+                None => seen.notes.push(format!("no slices by `{column}`: the rows have no values for it")),
                 Some(slices) if slices.len() > MOST_SLICES => {
                     seen.notes.push(format!("no slices by `{column}`: it has more than {MOST_SLICES} values"))
                 }
@@ -103,11 +108,12 @@ impl Watcher {
         }
         if tally.rows < self.monitor.least_rows() {
             (seen.limits, seen.notes) =
-                (Vec::new(), vec![format!("{} rows are not judged: `min_rows` is {}", tally.rows, self.monitor.least_rows())]);
+                (Vec::new(), vec![format!("thresholds are not checked for only {} rows: `min_rows` is {}", tally.rows, self.monitor.least_rows())]);
         }
         seen
     }
 
+    /// Adds the per-slice metrics of `column` to the observation, and checks the fairness thresholds.
     fn slices(&self, column: &String, slices: &BTreeMap<String, Slice>, seen: &mut Observation) {
         let mut groups = Vec::new();
         for (value, slice) in slices {
@@ -129,7 +135,7 @@ impl Watcher {
             let name = format!("{}[{column}]", bound.metric);
             match found.get(&bound.metric).copied().flatten() {
                 None => {
-                    seen.notes.push(format!("{name} is not judged: fewer than two groups have `min_rows`, or nobody is favoured"))
+                    seen.notes.push(format!("{name} is not checked: fewer than two groups have `min_rows` rows, or no row has the favorable outcome"))
                 }
                 Some(value) => {
                     seen.figures.entry(column.clone()).or_default().insert(bound.metric.clone(), value);
@@ -140,17 +146,18 @@ impl Watcher {
     }
 }
 
-/// Whether columns of a type are compared with training. Times always move on.
+/// Returns whether columns of this type are checked for drift. Dates and timestamps are not, since they always advance.
 pub fn is_watched(kind: &str) -> bool {
     !["date", "timestamp", "list", "vector"].iter().any(|other| kind.starts_with(other))
 }
 
-/// Adds an observation to the history of its model; gives it as it is kept.
+/// Appends an observation to its model's history, and returns it as stored.
 pub async fn keep(registry: &Registry, seen: Observation) -> Result<Observation, Fault> {
     History::of(registry.shelf(), name_of(&seen.model)).add(seen).await
 }
 
-/// Keeps an observation, if there is one, and adds it to a result; gives what is broken.
+/// Stores the observation, if any, and adds it to `result`. If thresholds are violated, marks the result as failed and
+/// returns their description.
 pub async fn tell(registry: &Registry, seen: Option<Observation>, result: &mut JobResult) -> Result<Option<String>, Fault> {
     let Some(seen) = seen else { return Ok(None) };
     let seen = keep(registry, seen).await?;
@@ -159,11 +166,12 @@ pub async fn tell(registry: &Registry, seen: Option<Observation>, result: &mut J
     Ok(complaint.inspect(|_| result.state = Some(ResultState::Failed)))
 }
 
-/// Whether a class, by its name or as `true` or `false`, is the positive one of two. The error points at `place`.
+/// Returns whether `class`, given by name or as `true` or `false`, is the positive class of a binary model. Errors are
+/// reported at `place`.
 pub fn is_positive(place: &str, class: &str, classes: &[String]) -> Result<bool, JobError> {
     let named = classes.iter().position(|known| known == class).map(|at| at == 1);
     named.or(class.parse().ok()).ok_or_else(|| {
-        JobError::at(place, format!("there is no class `{class}`")).hint(format!("the classes are `{}`", classes.join("` and `")))
+        JobError::at(place, format!("unknown class `{class}`")).hint(format!("the classes are `{}`", classes.join("` and `")))
     })
 }
 
@@ -171,7 +179,7 @@ fn known(place: &str, bounds: &[Bound], columns: &[Reference]) -> Result<(), Job
     let names = || columns.iter().map(|column| column.name.as_str());
     let unknown = bounds.iter().flat_map(|bound| &bound.columns).find(|name| names().all(|known| known != *name));
     unknown.map_or(Ok(()), |name| {
-        Err(JobError::at(place, format!("column `{name}` is not watched")).hint(meant(name, names(), "these are")))
+        Err(JobError::at(place, format!("column `{name}` is not monitored")).hint(meant(name, names(), "monitored columns:")))
     })
 }
 
@@ -179,10 +187,11 @@ fn verdict(name: String, bound: &Bound, value: Option<f64>) -> Verdict {
     Verdict { name, value, min: bound.min, max: bound.max, p_value: None, passed: value.is_some_and(|value| bound.allows(value)) }
 }
 
-/// A limit over the columns that have its figure. One that has lost all its values is as far from training as can be.
+/// Checks one threshold for every column to which its metric applies. A column that has lost all its values counts as a
+/// violation.
 fn judge(bound: &Bound, pairs: &[Pair<'_>], seen: &mut Observation) {
     let Some(figure) = called(&bound.metric) else {
-        return seen.notes.push(format!("this program knows no figure `{}`", bound.metric));
+        return seen.notes.push(format!("unknown drift metric `{}`", bound.metric));
     };
     let before = seen.limits.len();
     for pair in pairs.iter().filter(|pair| bound.covers(&pair.then.name)) {
@@ -192,10 +201,10 @@ fn judge(bound: &Bound, pairs: &[Pair<'_>], seen: &mut Observation) {
         if value.is_some() || (figure.of)(&Pair { now: then, rows: then.total(), ..*pair }).is_some() {
             seen.limits.push(Verdict { p_value: figure.chance.map(|chance| chance(pair)), ..verdict(name, bound, value) });
         } else if !bound.columns.is_empty() {
-            seen.notes.push(format!("{name} is not judged: such a column has no such figure"));
+            seen.notes.push(format!("{name} is not checked: the metric does not apply to this column"));
         }
     }
     if seen.limits.len() == before && bound.columns.is_empty() {
-        seen.notes.push(format!("`{}` is not judged: no column has it", figure.name));
+        seen.notes.push(format!("`{}` is not checked: it applies to no column", figure.name));
     }
 }

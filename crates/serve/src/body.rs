@@ -1,4 +1,4 @@
-//! Bodies of requests and answers, whatever the protocol: JSON, CSV, Arrow's stream.
+//! Request and response body formats, shared by all protocols: JSON, CSV and Arrow IPC streams.
 
 mod stream;
 
@@ -16,11 +16,11 @@ pub use stream::{arrow, of_arrow};
 pub const HEADER_LENGTH: &str = "inference-header-content-length";
 
 const ARROW: &str = "application/vnd.apache.arrow.stream";
-/// Rows of a request, and rows times columns.
+/// Maximum number of rows, and of values (rows times columns), in one request.
 const MOST_ROWS: usize = 1 << 20;
 const MOST_VALUES: usize = 1 << 25;
 
-/// How a body is written.
+/// The format of a body.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     Json,
@@ -29,22 +29,22 @@ pub enum Form {
 }
 
 impl Form {
-    /// That of a request, and that of its answer.
+    /// Returns the formats of the request and of its response, from the `Content-Type` and `Accept` headers.
     pub fn of(headers: &HeaderMap) -> Result<(Self, Self), Refusal> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_ascii_lowercase();
         let unknown =
             |what: String| Err(Refusal(StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("{what}; send {JSON}, text/csv or {ARROW}")));
         if !matches!(text(header::CONTENT_ENCODING).as_str(), "" | "identity") {
-            return unknown("packed bodies are not read".into());
+            return unknown("compressed bodies are not supported".into());
         }
         let asked = match text(header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim() {
             // The body of a request with binary tensors begins with JSON, whatever its content type.
             _ if headers.contains_key(HEADER_LENGTH) => Form::Json,
-            // The last one is what `curl -d` says of anything.
+            // The last type is the default of `curl -d`, whatever the content.
             "" | JSON | "application/x-www-form-urlencoded" => Form::Json,
             "text/csv" => Form::Csv,
             ARROW => Form::Arrow,
-            other => return unknown(format!("`{other}` is not read")),
+            other => return unknown(format!("content type `{other}` is not supported")),
         };
         let accepts = text(header::ACCEPT);
         Ok((
@@ -54,21 +54,23 @@ impl Form {
     }
 }
 
+/// Rejects a request that has too many rows or values.
 pub fn few_enough(rows: usize, columns: usize) -> Result<(), Refusal> {
-    let message = || format!("a request has at most {MOST_ROWS} rows and {MOST_VALUES} values; send several");
+    let message = || format!("a request may have at most {MOST_ROWS} rows and {MOST_VALUES} values; split it into several requests");
     (rows <= MOST_ROWS && rows * columns <= MOST_VALUES)
         .then_some(())
         .ok_or_else(|| Refusal(StatusCode::PAYLOAD_TOO_LARGE, message()))
 }
 
-/// JSON, also as Python writes it: `NaN` is a missing value, `Infinity` a number.
+/// Parses JSON, also accepting Python's extensions: `NaN` is a missing value, and `Infinity` is a number.
 pub fn parse(bytes: &[u8]) -> Result<Value, Refusal> {
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     serde_json::from_slice(bytes)
         .or_else(|_| serde_json::from_slice(&strict(bytes)))
-        .map_err(|e| bad(format!("the body is no JSON: {e}")))
+        .map_err(|e| bad(format!("the body is not valid JSON: {e}")))
 }
 
+/// Rewrites `NaN` and `Infinity` outside strings as standard JSON.
 fn strict(mut bytes: &[u8]) -> Vec<u8> {
     const WORDS: [(&[u8], &[u8]); 3] = [(b"NaN", b"null"), (b"Infinity", b"\"inf\""), (b"-Infinity", b"\"-inf\"")];
     let (mut out, mut is_text) = (Vec::with_capacity(bytes.len()), false);
@@ -82,7 +84,7 @@ fn strict(mut bytes: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Named columns of one length.
+/// Builds request rows from named columns, which must all have the same length.
 pub fn of_columns(columns: impl IntoIterator<Item = (String, Vec<Value>)>) -> Result<Given, Refusal> {
     let mut all = BTreeMap::<String, Vec<Value>>::new();
     for (name, values) in columns {
@@ -90,13 +92,13 @@ pub fn of_columns(columns: impl IntoIterator<Item = (String, Vec<Value>)>) -> Re
             return Err(bad(format!("column `{name}` has {} values, `{other}` has {}", values.len(), known.len())));
         }
         if all.insert(name.clone(), values).is_some() {
-            return Err(bad(format!("column `{name}` is given twice")));
+            return Err(bad(format!("duplicate column `{name}`")));
         }
     }
     if all.is_empty() { Err(bad("the rows have no columns")) } else { Ok(Given::Values(all)) }
 }
 
-/// Rows with a value for each name.
+/// Builds request rows from lists that each have one value per name.
 pub fn of_rows(names: Vec<String>, rows: impl IntoIterator<Item = Result<Vec<Value>, Refusal>>) -> Result<Given, Refusal> {
     let mut columns = vec![Vec::new(); names.len()];
     for (number, row) in (1..).zip(rows) {
@@ -109,7 +111,7 @@ pub fn of_rows(names: Vec<String>, rows: impl IntoIterator<Item = Result<Vec<Val
     of_columns(names.into_iter().zip(columns))
 }
 
-/// RFC 4180 in UTF-8, with a header that shows the delimiter; an empty field is missing.
+/// Parses UTF-8 CSV (RFC 4180). The delimiter is detected from the header line, and an empty field is a missing value.
 pub fn of_csv(bytes: &[u8]) -> Result<Given, Refusal> {
     let header = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let delimiter = b"|\t;,".iter().copied().max_by_key(|sign| header.split(|byte| byte == sign).count()).unwrap_or(b',');
@@ -117,7 +119,7 @@ pub fn of_csv(bytes: &[u8]) -> Result<Given, Refusal> {
         (csv::ReaderBuilder::new().delimiter(delimiter).from_reader(bytes), |e: csv::Error| bad(e.to_string()));
     if let Some(name) = reader.headers().map_err(wrong)?.iter().find(|name| name.starts_with(' ')) {
         return Err(bad(format!(
-            "a blank stands before `{}`; write none behind delimiters: it would be a part of each text",
+            "the header has a space before `{}`; remove the spaces after delimiters, because they would become part of the values",
             name.trim()
         )));
     }

@@ -1,4 +1,4 @@
-//! Connections: a bounded number, none that says nothing for long, and an end that answers what has come.
+//! HTTP connection handling with hyper: a connection limit, idle timeouts and graceful shutdown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +15,17 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
 
-/// Connections at once; more wait in the kernel's queue.
+/// Maximum number of open connections. Further ones wait in the kernel's accept queue.
 const MOST: usize = 4096;
 const HANDSHAKE: Duration = Duration::from_secs(5);
-/// Time for the head of the next request: longer than the minute for which load balancers keep a connection.
+/// Timeout for the headers of the next request. It exceeds the one-minute idle timeout of load balancers.
 const IDLE: Duration = Duration::from_secs(75);
-/// Time for requests under way when the server ends.
+/// Time that requests in flight get to finish during shutdown.
 const GRACE: Duration = Duration::from_secs(20);
-/// Wait after the system refused a connection.
+/// Delay before retrying after `accept` fails.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// Accepts connections until `shutdown_signal` completes, and then waits for the requests in flight.
 pub async fn serve(listener: TcpListener, tls: Option<ServerTls>, router: Router, leave: impl Future<Output = ()>) {
     let (slots, open) = (Arc::new(Semaphore::new(MOST)), GracefulShutdown::new());
     let accepting = async {
@@ -38,7 +39,7 @@ pub async fn serve(listener: TcpListener, tls: Option<ServerTls>, router: Router
             let talk = greet(stream, tls.as_ref().map(|tls| TlsAcceptor::from(tls.config())), router.clone(), open.watcher());
             tokio::spawn(async move {
                 if let Err(error) = talk.await {
-                    debug!(%from, %error, "a connection broke off");
+                    debug!(%from, %error, "connection closed with an error");
                 }
                 drop(slot);
             });
@@ -50,7 +51,7 @@ pub async fn serve(listener: TcpListener, tls: Option<ServerTls>, router: Router
     }
     drop(listener);
     if timeout(GRACE, open.shutdown()).await.is_err() {
-        warn!("requests that did not end in time were cut");
+        warn!("shutdown grace period expired; aborting unfinished requests");
     }
 }
 

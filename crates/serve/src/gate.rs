@@ -1,4 +1,4 @@
-//! Who may ask, how often, and for how much.
+//! Admission control: bearer token authentication, rate limiting, and limits on body size and concurrency.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -18,20 +18,21 @@ use crate::ServeOptions;
 use crate::refusal::{Refusal, bad};
 
 const SHORTEST_TOKEN: usize = 16;
-/// Time for a body to come.
+/// Timeout for receiving a request body.
 const BODY_TIME: Duration = Duration::from_secs(60);
-/// Bodies up to this size wait for nobody.
+/// Bodies up to this size are read and scored without waiting for a permit.
 pub const SMALL_BYTES: usize = 16 << 10;
-/// Larger ones that are held for each thread; others wait where they are.
+/// Number of large bodies buffered per scoring thread. Further requests wait before their body is read.
 const HELD: usize = 4;
 
+/// Decides whether and when requests are accepted.
 pub struct Gate {
     tokens: Option<RwLock<Vec<Secret>>>,
-    /// Requests a second, and how many may come at once as of a time.
+    /// The rate limit in requests per second, and its token bucket: the tokens left and the time of the last update.
     rate: Option<(f64, Mutex<(f64, Instant)>)>,
     most_bytes: usize,
     room: Arc<Semaphore>,
-    /// Turns to score a large request.
+    /// Permits to score a large request.
     pub threads: Arc<Semaphore>,
 }
 
@@ -46,7 +47,7 @@ impl Gate {
         })
     }
 
-    /// Reads the tokens again and again. A file that is wrong now changes nothing.
+    /// Reloads the token file periodically. If it becomes invalid, the previous tokens remain in effect.
     pub async fn follow(&self, options: &ServeOptions) -> Infallible {
         let (Some(known), Some(file)) = (&self.tokens, &options.tokens) else { return std::future::pending().await };
         let mut is_told = false;
@@ -54,17 +55,18 @@ impl Gate {
             tokio::time::sleep(options.follow_every).await;
             let read = tokens(file).map(|tokens| *known.write().unwrap_or_else(PoisonError::into_inner) = tokens);
             if let (false, Err(error)) = (std::mem::replace(&mut is_told, read.is_err()), read) {
-                tracing::warn!(%error, "the tokens of before still hold");
+                tracing::warn!(%error, "failed to reload the token file; keeping the previous tokens");
             }
         }
     }
 
-    /// Without tokens: whoever is on this machine, but no web page that a browser there shows.
+    /// Authenticates a request. Without a token file, accepts requests addressed to this machine, except those that a
+    /// web page makes (which have an `Origin` header).
     pub fn admit(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         let Some(tokens) = &self.tokens else {
             let is_local = names_this_machine(headers) && !headers.contains_key(header::ORIGIN);
             return is_local.then_some(()).ok_or_else(|| {
-                Refusal(StatusCode::FORBIDDEN, "ask by a loopback address, or start the server with --token-file".into())
+                Refusal(StatusCode::FORBIDDEN, "connect through a loopback address, or start the server with --token-file".into())
             });
         };
         let shown = headers.get(header::AUTHORIZATION).map_or(&[][..], |value| value.as_bytes());
@@ -74,7 +76,7 @@ impl Gate {
         })
     }
 
-    /// A token bucket that holds a second's requests.
+    /// Applies the rate limit, using a token bucket that holds one second of requests.
     pub fn pace(&self) -> Result<(), Refusal> {
         let Some((rate, bucket)) = &self.rate else { return Ok(()) };
         let (mut bucket, now) = (bucket.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
@@ -82,14 +84,14 @@ impl Gate {
         if left < 0.0 {
             return Err(Refusal(
                 StatusCode::TOO_MANY_REQUESTS,
-                format!("more than {rate} requests a second (--max-rate); send more rows in each"),
+                format!("rate limit of {rate} requests per second exceeded (--max-rate); send more rows per request"),
             ));
         }
         *bucket = (left, now);
         Ok(())
     }
 
-    /// A whole body, and its place among the large ones.
+    /// Reads a complete body. For a large one, first acquires a buffer permit and returns it as well.
     pub async fn read(&self, body: Body) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Refusal> {
         let fits = |bytes: usize| match bytes <= self.most_bytes {
             true => Ok(()),
@@ -107,12 +109,12 @@ impl Gate {
         let reading = async {
             let (mut pieces, mut whole) = (body.into_data_stream(), Vec::with_capacity(size.unwrap_or(0)));
             while let Some(piece) = pieces.next().await {
-                whole.extend_from_slice(&piece.map_err(|e| bad(format!("the body broke off: {e}")))?);
+                whole.extend_from_slice(&piece.map_err(|e| bad(format!("failed to read the body: {e}")))?);
                 fits(whole.len())?;
             }
             Ok((whole.into(), place))
         };
-        let late = |_| Refusal(StatusCode::REQUEST_TIMEOUT, format!("the body did not come within {} s", BODY_TIME.as_secs()));
+        let late = |_| Refusal(StatusCode::REQUEST_TIMEOUT, format!("the body was not received within {} s", BODY_TIME.as_secs()));
         tokio::time::timeout(BODY_TIME, reading).await.map_err(late)?
     }
 }
@@ -128,7 +130,7 @@ fn tokens(file: &Path) -> Result<Vec<Secret>, Fault> {
         .collect();
     if lines.is_empty() || lines.iter().any(|line| line.len() < SHORTEST_TOKEN) {
         return Err(wrong(format!(
-            "each line must be a token of {SHORTEST_TOKEN} characters or more; `openssl rand -hex 32` makes one"
+            "each line must be a token of {SHORTEST_TOKEN} characters or more; generate one with `openssl rand -hex 32`"
         )));
     }
     Ok(lines.into_iter().map(Secret::given).collect())

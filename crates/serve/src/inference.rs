@@ -1,4 +1,4 @@
-//! The Open Inference Protocol (KServe's version 2): a tensor for each column, or one matrix.
+//! The Open Inference Protocol (KServe V2). A request has one tensor per column, or a single matrix.
 
 mod binary;
 
@@ -21,7 +21,7 @@ use crate::body::{HEADER_LENGTH, of_columns, of_rows};
 use crate::json_response;
 use crate::refusal::{Refusal, bad};
 
-/// What a model takes and gives.
+/// Returns the model metadata response, which lists the inputs and outputs.
 pub fn metadata(opened: &Opened, entrance: &Arc<Entrance>) -> Value {
     let described = |field: &FieldRef| {
         let shape = vec![-1; 1 + usize::from(field.data_type().is_nested())];
@@ -51,9 +51,9 @@ fn datatype(kind: &DataType) -> String {
 
 struct Tensor {
     name: String,
-    /// Values of a row.
+    /// Number of values per row.
     width: usize,
-    /// Row after row.
+    /// The values in row-major order.
     data: Vec<Value>,
 }
 
@@ -81,7 +81,7 @@ impl Tensor {
             [rows] if rows == data.len() => Ok(Self { name, width: 1, data }),
             [rows, width @ (1..)] if rows.checked_mul(width) == Some(data.len()) => Ok(Self { name, width, data }),
             _ => Err(bad(format!(
-                "input `{name}` has {} values and the shape {}; write [ROWS] or [ROWS, COLUMNS]",
+                "input `{name}` has {} values and the shape {}; the shape must be [ROWS] or [ROWS, COLUMNS] and match the values",
                 data.len(),
                 input["shape"]
             ))),
@@ -89,7 +89,7 @@ impl Tensor {
     }
 }
 
-/// Takes the rows out of a request. The columns of one matrix are those that the model `needs`, in their order.
+/// Extracts the rows from a request. The columns of a single matrix are `columns`, in order.
 pub fn rows(asked: &mut Value, mut raw: &[u8], needs: &[FieldRef]) -> Result<Given, Refusal> {
     let inputs = asked.get_mut("inputs").and_then(Value::as_array_mut);
     let inputs = inputs.ok_or_else(|| bad("send `inputs`: a list of tensors with `name`, `shape`, `datatype` and `data`"))?;
@@ -112,13 +112,13 @@ pub fn rows(asked: &mut Value, mut raw: &[u8], needs: &[FieldRef]) -> Result<Giv
     }))
 }
 
-/// The outputs that a request names, or all.
+/// Builds the response with the requested outputs, or with all outputs if the request names none.
 pub fn answer(record: &Record, asked: &Value, scored: &RecordBatch) -> Result<Response, Refusal> {
     let all: Vec<&str> = scored.schema_ref().fields().iter().map(|field| field.name().as_str()).collect();
     let named: Vec<&str> =
         asked["outputs"].as_array().into_iter().flatten().map(|output| output["name"].as_str().unwrap_or_default()).collect();
     if let Some(name) = named.iter().find(|name| !all.contains(name)) {
-        return Err(bad(format!("there is no output `{name}`; the model has {}", all.join(", "))));
+        return Err(bad(format!("unknown output `{name}`; the model has {}", all.join(", "))));
     }
     let mut wanted: Vec<(&str, &ArrayRef)> = all.iter().copied().zip(scored.columns()).collect();
     wanted.retain(|(name, _)| named.is_empty() || named.contains(name));

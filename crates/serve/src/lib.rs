@@ -1,4 +1,6 @@
-//! Models over HTTP, in the protocols that clients already speak. It needs the store and nothing else: no coordinator, no worker.
+//! Model serving over HTTP, with the MLflow scoring protocol and the Open Inference Protocol (KServe V2).
+//!
+//! The server needs only the object store, and no coordinator or workers.
 
 mod body;
 mod connections;
@@ -29,34 +31,34 @@ use crate::gate::Gate;
 use crate::metrics::Metrics;
 use crate::served::Served;
 
-/// How a server runs.
+/// Options of the model server.
 #[derive(Debug, Clone)]
 pub struct ServeOptions {
-    /// References of its models.
+    /// References of the models to serve.
     pub models: Vec<String>,
-    /// Where it listens. Addresses other than loopback need `tls` and `tokens`.
+    /// The address to listen on. Addresses other than loopback require `tls` and `tokens`.
     pub listen: SocketAddr,
-    /// Files of its certificate and key.
+    /// Paths of the TLS certificate and private key.
     pub tls: Option<(PathBuf, PathBuf)>,
-    /// File of the tokens that callers may show, one a line.
+    /// Path of a file with the accepted bearer tokens, one per line.
     pub tokens: Option<PathBuf>,
-    /// Largest body of a request.
+    /// Maximum size of a request body, in bytes.
     pub max_body_bytes: usize,
-    /// Requests to be scored in a second, at most.
+    /// Maximum number of scoring requests per second.
     pub max_rate: Option<u32>,
-    /// Large requests that are scored at the same time.
+    /// Number of large requests that are scored concurrently.
     pub threads: usize,
-    /// Time between two looks at aliases and tokens.
+    /// Interval at which aliases and the token file are reloaded.
     pub follow_every: Duration,
-    /// Whether rows are watched; absent: those of models that say how.
+    /// Whether to monitor drift. If `None`, only models with a `monitor` section are monitored.
     pub monitor: Option<bool>,
-    /// Time whose rows make one observation.
+    /// Interval whose rows are combined into one drift observation.
     pub monitor_every: Duration,
-    /// Where alerts go.
+    /// The webhook that receives alerts.
     pub alerts: Option<Webhook>,
 }
 
-/// What requests and the tasks beside them share.
+/// State shared by request handlers and background tasks.
 struct Site {
     options: ServeOptions,
     registry: Registry,
@@ -65,9 +67,9 @@ struct Site {
     metrics: Metrics,
 }
 
-/// A server whose models are ready.
+/// A model server whose models are loaded and whose port is open.
 pub struct Server {
-    /// Where it listens.
+    /// The address that the server listens on.
     pub address: SocketAddr,
     listener: TcpListener,
     tls: Option<ServerTls>,
@@ -75,11 +77,11 @@ pub struct Server {
 }
 
 impl Server {
-    /// Opens the models, and then the port.
+    /// Loads the models, and then binds the port.
     pub async fn start(registry: Registry, options: ServeOptions) -> anyhow::Result<Self> {
         if !options.listen.ip().is_loopback() && (options.tls.is_none() || options.tokens.is_none()) {
             let message = format!(
-                "refusing to listen on {} without TLS and tokens: give --tls-cert, --tls-key and --token-file",
+                "refusing to listen on {} without TLS and tokens: pass --tls-cert, --tls-key and --token-file",
                 options.listen
             );
             return Err(Fault::new(Kind::Job, message).into());
@@ -94,12 +96,12 @@ impl Server {
         Ok(Self { address: listener.local_addr()?, listener, tls, site })
     }
 
-    /// What it serves, a line for each model.
+    /// Returns a one-line description of each served model.
     pub fn described(&self) -> Vec<String> {
         self.site.models.iter().map(Served::described).collect()
     }
 
-    /// Serves until `leave`; then it answers what has come, and keeps what it has seen.
+    /// Serves until `shutdown` completes, then finishes the requests in flight and stores the final drift observations.
     pub async fn run(self, leave: impl Future<Output = ()>) {
         let (answered, mut tasks) = (CancellationToken::new(), JoinSet::new());
         for at in 0..self.site.models.len() {

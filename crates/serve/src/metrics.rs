@@ -1,4 +1,4 @@
-//! What a server counts; `model` is a reference as it was started with.
+//! Prometheus metrics of the model server. The `model` label is the reference that the server was started with.
 
 use sheaf_runtime::metrics::{Count, Exposition, Figures, Level, Named, Spans};
 
@@ -15,10 +15,10 @@ impl Metrics {
     pub fn new() -> Self {
         let mut e = Exposition::new("serve");
         Self {
-            requests: e.named("serve_requests", "Requests to be scored, by the status of their answers", ["model", "code"]),
-            rows: e.named("serve_rows", "Rows that were scored", ["model"]),
-            seconds: e.named("serve_request_seconds", "Time from a request's head to its answer", ["model"]),
-            version: e.named("serve_model_version", "The version that answers", ["model"]),
+            requests: e.named("serve_requests", "Scoring requests, by response status code", ["model", "code"]),
+            rows: e.named("serve_rows", "Rows scored", ["model"]),
+            seconds: e.named("serve_request_seconds", "Time from receiving a request's headers to its response", ["model"]),
+            version: e.named("serve_model_version", "The model version currently served", ["model"]),
             figures: Figures::new(&mut e),
             exposition: e,
         }

@@ -1,4 +1,4 @@
-//! The JSON of MLflow's scoring server, and plain lists of rows.
+//! The JSON protocol of MLflow's scoring server, plus plain lists of rows.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use crate::refusal::{Refusal, bad};
 
 const KEYS: [&str; 4] = ["dataframe_split", "dataframe_records", "instances", "inputs"];
 
-/// The rows of a request. Values without names are those that the model `needs`, in their order.
+/// Extracts the rows from a request. Unnamed values are matched to `expected`, in order.
 pub fn rows(mut asked: Value, needs: &[FieldRef]) -> Result<Given, Refusal> {
     let unnamed = || needs.iter().map(|field| field.name().clone()).collect();
     if asked["params"].as_object().is_some_and(|params| !params.is_empty()) {
-        return Err(bad("a model takes no `params`"));
+        return Err(bad("`params` is not supported"));
     }
     let keys: Vec<&str> = KEYS.into_iter().filter(|key| asked.get(key).is_some()).collect();
     let rows = match keys[..] {
@@ -27,7 +27,7 @@ pub fn rows(mut asked: Value, needs: &[FieldRef]) -> Result<Given, Refusal> {
     };
     match rows {
         Value::Object(mut split) if keys == ["dataframe_split"] => {
-            // A frame that was made of a matrix numbers its columns.
+            // A data frame built from a matrix has the column names 0, 1, 2, ..., which count as unnamed.
             let named = split.remove("columns").map(list).filter(|names| !names.iter().enumerate().all(|(at, name)| *name == at));
             let name = |name: &Value| name.as_str().map_or_else(|| name.to_string(), str::to_owned);
             let data = split.remove("data").ok_or_else(|| bad("`dataframe_split` has no `data`"))?;
@@ -42,16 +42,16 @@ pub fn rows(mut asked: Value, needs: &[FieldRef]) -> Result<Given, Refusal> {
     }
 }
 
-/// One value is a list of one.
+/// Returns the elements of an array, or a list of one for any other value.
 fn list(value: Value) -> Vec<Value> {
     if let Value::Array(values) = value { values } else { vec![value] }
 }
 
-/// What only some rows have is missing in the others.
+/// Converts a list of JSON objects to columns. A key that is absent from a row is null there.
 fn records(rows: Vec<Value>) -> Result<Given, Refusal> {
     let (count, mut columns) = (rows.len(), BTreeMap::<String, Vec<Value>>::new());
     for (at, row) in rows.into_iter().enumerate() {
-        let Value::Object(row) = row else { return Err(bad(format!("row {} is no object, as the first one is", at + 1))) };
+        let Value::Object(row) = row else { return Err(bad(format!("row {} is not an object, unlike the first row", at + 1))) };
         for (name, value) in row {
             few_enough(count, columns.len())?;
             columns.entry(name).or_insert_with(|| vec![Value::Null; count])[at] = value;
@@ -60,7 +60,7 @@ fn records(rows: Vec<Value>) -> Result<Given, Refusal> {
     of_columns(columns)
 }
 
-/// As MLflow writes a vector, or a frame of several columns.
+/// Builds the response as MLflow does: a list of values for one output column, or a list of records for several.
 pub fn answer(scored: &RecordBatch) -> Result<Value, Fault> {
     let mut columns = scored.columns().iter().map(values).collect::<Result<Vec<_>, _>>()?;
     let names = || scored.schema_ref().fields().iter().map(|field| field.name().clone());

@@ -1,14 +1,15 @@
-//! Why a request is not answered, in a form that clients of both protocols show.
+//! HTTP error responses, in a form that both MLflow and Open Inference Protocol clients display.
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use sheaf_records::fault::{Fault, Kind, short};
 
+/// An error response: its status code and message.
 #[derive(Debug)]
 pub struct Refusal(pub StatusCode, pub String);
 
-/// The request is wrong.
+/// Returns a 400 Bad Request error.
 pub fn bad(message: impl Into<String>) -> Refusal {
     Refusal(StatusCode::BAD_REQUEST, message.into())
 }

@@ -1,4 +1,4 @@
-//! What can be asked, and the one way that every request to be scored takes.
+//! HTTP routes (axum), and the handler shared by all scoring requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,7 +53,8 @@ pub fn router(site: Arc<Site>) -> Router {
             )
         })
         .layer(from_fn_with_state(Arc::clone(&site), admit));
-    // Load balancers have no token. The port is open only while all models are ready.
+    // Health checks need no token, since load balancers have none. They always succeed, because the port opens only
+    // once all models are loaded.
     for health in ["/ping", "/health", "/livez", "/readyz", "/v2/health/live", "/v2/health/ready"] {
         router = router.route(health, get(async || json_response::json(&json!({"live": true, "ready": true}))));
     }
@@ -72,7 +73,8 @@ async fn metrics(State(site): Shared, headers: HeaderMap) -> Response {
     metrics_page(site.metrics.exposition.text(), &headers)
 }
 
-/// The model that a path means, and its reference. A path without one means the first.
+/// Returns the reference and current version of the model that a path names. A path without a name selects the first
+/// model.
 fn find<'a>(site: &'a Site, path: &Words) -> Result<(&'a str, Arc<Opened>), Refusal> {
     let name = path.get("name").or(site.options.models.first()).cloned().unwrap_or_default();
     let wanted = path.get("version").map_or(name.clone(), |version| format!("{name}@{version}"));
@@ -80,21 +82,21 @@ fn find<'a>(site: &'a Site, path: &Words) -> Result<(&'a str, Arc<Opened>), Refu
     found.ok_or_else(|| {
         Refusal(
             StatusCode::NOT_FOUND,
-            format!("model `{wanted}` is not served here; these are: {}", site.options.models.join(", ")),
+            format!("model `{wanted}` is not served here; available models: {}", site.options.models.join(", ")),
         )
     })
 }
 
-/// The way in that `?rows=` asks for.
+/// Returns the scoring plan that the `?rows=` parameter selects.
 async fn entrance(opened: &Opened, query: &Words) -> Result<Arc<Entrance>, Refusal> {
     match (query.get("rows").map(String::as_str), opened.only_prepared()) {
         _ if query.keys().any(|key| key != "rows") => {
-            Err(bad("the only parameter is `rows`; a model is named in the path: /models/NAME/invocations"))
+            Err(bad("the only supported query parameter is `rows`; name the model in the path: /models/NAME/invocations"))
         }
         (Some("prepared"), _) => Ok(Arc::clone(&opened.prepared)),
         (Some("table"), Some(why)) => Err(bad(format!("the model takes prepared rows: {why}"))),
         (None | Some("table"), _) => Ok(opened.entrance().await?),
-        (Some(other), _) => Err(bad(format!("`rows={other}` is not known; write `table` or `prepared`"))),
+        (Some(other), _) => Err(bad(format!("invalid `rows={other}`; use `table` or `prepared`"))),
     }
 }
 
@@ -123,7 +125,9 @@ async fn score(
     Ok((by, response).into_response())
 }
 
-/// Small requests are scored where they came in; large ones take turns on threads of their own.
+/// Reads, scores and answers one request. Returns the number of rows and the response.
+///
+/// Small requests are scored on the current task. Large ones wait for a permit and run on a blocking thread.
 async fn take(site: &Site, opened: Arc<Opened>, query: &Words, request: Request) -> Result<(usize, Response), Refusal> {
     site.gate.pace()?;
     let (head, body) = request.into_parts();

@@ -1,5 +1,7 @@
-//! A reference that is followed. A request takes the version that stands there and keeps it to its end; the next one is put in
-//! its place only when it is ready.
+//! Hot reloading of a served model when its reference, such as an alias, moves to another version.
+//!
+//! Each request uses the version that was current when it started. A new version is swapped in only after it has been
+//! loaded.
 
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -17,9 +19,10 @@ use tracing::{error, info, warn};
 
 use crate::Site;
 
-/// Time between two looks at whether requests still hold a version that was replaced.
+/// Interval for polling whether requests still hold a replaced version.
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// A model reference and the version that it currently resolves to.
 pub struct Served {
     pub reference: String,
     current: RwLock<Arc<Opened>>,
@@ -35,7 +38,7 @@ impl Served {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Its version now, if a caller means that: by its name, its reference, or its name and number.
+    /// Returns the current version if `wanted` matches the model's name, its reference, or its name and version number.
     pub fn called(&self, wanted: &str) -> Option<Arc<Opened>> {
         Some(self.current())
             .filter(|opened| wanted == name_of(&self.reference) || wanted == self.reference || wanted == opened.record.pinned())
@@ -44,12 +47,13 @@ impl Served {
     pub fn described(&self) -> String {
         let opened = self.current();
         let takes =
-            opened.only_prepared().map_or_else(|| "the rows of its table".to_owned(), |why| format!("prepared rows: {why}"));
-        let watched = if opened.watched.is_some() { ", watched" } else { "" };
+            opened.only_prepared().map_or_else(|| "raw table rows".to_owned(), |why| format!("prepared rows: {why}"));
+        let watched = if opened.watched.is_some() { ", monitored" } else { "" };
         format!("{} is {}{watched}; it takes {takes}", self.reference, opened.record.pinned())
     }
 
-    /// Follows the reference and keeps observations, until all is `answered`. A slow webhook holds no rollback up.
+    /// Reloads the reference and stores drift observations until `drained` is cancelled. The two run concurrently, so a
+    /// slow webhook does not delay a rollback.
     pub async fn tend(&self, site: &Site, answered: &CancellationToken) {
         let (replace, mut replaced) = mpsc::unbounded_channel();
         let following = answered.run_until_cancelled(async move {
@@ -59,7 +63,7 @@ impl Served {
                 // The receiver outlives this loop.
                 let trouble = self.follow(site).await.map(|old| old.map(|old| replace.send(old))).err();
                 if let Some(error) = trouble.as_ref().filter(|_| trouble != told) {
-                    warn!(model = self.reference, %error, "{} goes on answering", self.current().record.pinned());
+                    warn!(model = self.reference, %error, "failed to reload the model; still serving {}", self.current().record.pinned());
                 }
                 told = trouble;
             }
@@ -81,7 +85,7 @@ impl Served {
         let _: (Option<()>, ()) = tokio::join!(following, observing);
     }
 
-    /// Gives the version that was replaced, if one was.
+    /// Loads the version that the reference now points to, if it changed, and returns the replaced version.
     async fn follow(&self, site: &Site) -> Result<Option<Arc<Opened>>, Fault> {
         if site.registry.version_of(&self.reference).await? == self.current().record.version {
             return Ok(None);
@@ -90,7 +94,7 @@ impl Served {
         if self.current().takes_other_rows_than(&opened) {
             let new = opened.record.pinned();
             return Err(Fault::internal(format!(
-                "of {new} and the version before only one takes prepared rows: change the callers, and start the server again"
+                "only one of {new} and the previous version takes prepared rows; update the callers and restart the server"
             )));
         }
         let old = std::mem::replace(&mut *self.current.write().unwrap_or_else(PoisonError::into_inner), Arc::new(opened));
@@ -98,7 +102,8 @@ impl Served {
         Ok(Some(old))
     }
 
-    /// Keeps what was counted. Too few rows wait for more, unless these are the last.
+    /// Stores an observation of the rows counted so far. Fewer than `min_rows` rows are carried over to the next
+    /// interval, unless this is the last one.
     async fn observe(&self, site: &Site, opened: &Opened, is_last: bool) {
         let Some((watcher, counted)) = &opened.watched else { return };
         let counted = || counted.lock().unwrap_or_else(PoisonError::into_inner);
@@ -111,7 +116,7 @@ impl Served {
             Ok(seen) => seen,
             Err(error) => {
                 counted().merge(tally);
-                return error!(model = self.reference, %error, "what was seen cannot be kept");
+                return error!(model = self.reference, %error, "failed to store the drift observation");
             }
         };
         site.metrics.figures.show(&self.reference, &seen);
@@ -120,7 +125,7 @@ impl Served {
         if let Some(webhook) = &site.options.alerts
             && let Err(why) = webhook.insist(&alert).await
         {
-            error!(why, "an alert did not arrive");
+            error!(why, "failed to deliver an alert");
         }
     }
 }

@@ -1,5 +1,7 @@
-//! A condition that a job gives as text, before it becomes part of a query: one expression and nothing else, so that in
-//! parentheses it means what it says.
+//! Validation of SQL predicates that a job file gives as strings.
+//!
+//! A predicate is later inserted into a query in parentheses. It must be exactly one expression, so that it cannot
+//! change the structure of that query.
 
 use datafusion::sql::parser::DFParserBuilder;
 use sheaf_job::JobError;
@@ -8,17 +10,18 @@ use crate::operators;
 use crate::operators::{MAX_SQL_BYTES, MAX_SQL_DEPTH};
 use crate::sql::message;
 
-/// An error unless the text is one SQL expression. What it names is judged when the query is planned.
+/// Checks that `sql` is a single SQL expression. Column and function names are resolved later, when the query is
+/// planned.
 pub fn check(sql: &str, path: &str) -> Result<(), JobError> {
     if sql.len() > MAX_SQL_BYTES {
-        return Err(JobError::at(path, format!("the SQL has {} bytes, at most {MAX_SQL_BYTES} are allowed", sql.len())));
+        return Err(JobError::at(path, format!("the SQL is {} bytes long, which exceeds the limit of {MAX_SQL_BYTES} bytes", sql.len())));
     }
     operators::check(sql, path)?;
-    let refused = |e| JobError::at(path, message(&e)).hint("write one condition, as in `amount > 0 AND city = 'bern'`");
+    let refused = |e| JobError::at(path, message(&e)).hint("write a single condition, for example `amount > 0 AND city = 'bern'`");
     let mut parser = DFParserBuilder::new(sql).with_recursion_limit(MAX_SQL_DEPTH).build().map_err(refused)?;
     match parser.parse_into_expr().map_err(refused)?.alias {
         None => Ok(()),
-        Some(alias) => Err(JobError::at(path, format!("a condition takes no name: `AS {alias}`"))),
+        Some(alias) => Err(JobError::at(path, format!("a condition cannot have an alias; remove `AS {alias}`"))),
     }
 }
 

@@ -1,7 +1,11 @@
-//! Functions that replace DataFusion's by name, so that the same SQL gives the same bits on every
-//! machine and at every time: what DataFusion takes from the machine's C library comes from our own mathematics,
-//! `now()` and its kin are pinned to the job's time, aggregates over floats are exact sums or have one order. What
-//! differs from run to run is refused by name.
+//! Deterministic SQL functions, most of which override DataFusion built-ins of the same name.
+//!
+//! They make a query's result bit-for-bit identical on every machine and at any time:
+//!
+//! * Math functions use Sheaf's own implementations instead of the platform's C library.
+//! * `now()` and the other clock functions return the job's fixed timestamp.
+//! * Floating-point aggregates use exact sums or a total order.
+//! * Nondeterministic functions, such as `random()`, are rejected during planning.
 
 mod aggregates;
 pub(crate) mod arithmetic;
@@ -35,12 +39,12 @@ use crate::types;
 pub(crate) use aggregates::aggregates;
 use mathematics::FUNCTIONS;
 
-/// Functions that give something else on every call.
+/// Nondeterministic functions, which return a different value on every call.
 const RANDOM: [&str; 3] = ["random", "rand", "uuid"];
-/// Functions that read the clock; [`all`] pins them.
+/// Functions that read the current time. [`scalar_functions`] fixes their value.
 pub const CLOCK: [&str; 7] = ["now", "current_timestamp", "localtimestamp", "current_date", "today", "current_time", "localtime"];
 
-/// All scalar replacements, with `now()` pinned to a time in nanoseconds since 1970.
+/// Returns all of Sheaf's scalar functions, with `now()` fixed at `now_ns` nanoseconds since the Unix epoch.
 pub(crate) fn all(now_ns: i64) -> Vec<ScalarUDF> {
     let math = FUNCTIONS.map(ScalarUDF::from);
     let clock = [
@@ -73,7 +77,7 @@ enum ClockKind {
     Time,
 }
 
-/// A clock that stands still.
+/// Implements `now()`, `current_date` and `current_time` with a fixed timestamp.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Clock {
     kind: ClockKind,
@@ -127,7 +131,7 @@ impl ScalarUDFImpl for Clock {
     }
 }
 
-/// A function that cannot be planned.
+/// A placeholder for a nondeterministic function. Planning a call to it fails with an explanation.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Refused {
     name: &'static str,
@@ -146,11 +150,11 @@ impl ScalarUDFImpl for Refused {
     }
 
     fn return_type(&self, _args: &[DataType]) -> Result<DataType> {
-        plan_err!("{}() gives other values on every run: use hash_random(seed, key, …), which depends on these alone", self.name)
+        plan_err!("{}() is nondeterministic; use hash_random(seed, key, …), which depends only on its arguments", self.name)
     }
 
     fn invoke_with_args(&self, _args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        internal_err!("{} is refused when planned", self.name)
+        internal_err!("{} should have been rejected during planning", self.name)
     }
 }
 
@@ -167,9 +171,9 @@ mod tests {
     use super::*;
     use crate::stores::{StoreOptions, Stores};
 
-    /// DataFusion's mathematical functions that give the same bits on every machine by themselves: one IEEE operation,
-    /// rounding, comparisons, whole numbers. `round` and `trunc` to a number of digits scale by a power of ten that
-    /// is made by multiplication.
+    /// DataFusion's math functions that are already bit-for-bit reproducible, because they use only a single IEEE 754
+    /// operation, rounding, comparisons or integer arithmetic. `round` and `trunc` with a number of digits scale by a
+    /// power of ten that is computed by multiplication.
     const EXACT: [&str; 16] = [
         "abs",
         "ceil",
@@ -200,12 +204,12 @@ mod tests {
     #[test]
     fn no_mathematical_function_reaches_the_library_of_the_machine() {
         let (theirs, session) = (datafusion::functions::math::functions(), registered());
-        assert!(theirs.len() > 30, "DataFusion's own are built in, so they must be covered");
+        assert!(theirs.len() > 30, "expected DataFusion's built-in math functions to be available");
         for function in theirs {
             for name in std::iter::once(function.name()).chain(function.aliases().iter().map(String::as_str)) {
                 let used = &session[name];
                 let covered = is::<Math>(used) || is::<Refused>(used) || EXACT.contains(&name);
-                assert!(covered, "{name} is DataFusion's: replace it, refuse it, or show that it is exact");
+                assert!(covered, "{name} is a DataFusion built-in: override it, reject it, or add it to EXACT");
             }
         }
     }

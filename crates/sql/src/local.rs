@@ -1,5 +1,6 @@
-//! Queries planned as jobs' are and run in this process, over Parquet files below the stores' roots. It is for tests and
-//! gates, which compare any engine with it; nothing here is distributed and nothing spills.
+//! A single-process SQL runner over Parquet files, with the same planning as for jobs.
+//!
+//! It is the reference that tests compare distributed execution with. It does not distribute work or spill.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::session::create_session;
 use crate::sql::{TableShape, ViewText, message, plan_without_bundles};
 use crate::stores::Stores;
 
-/// A session over some tables.
+/// A single-process SQL session with its tables, views and parameters.
 pub struct Local {
     session: SessionContext,
     tables: Vec<TableShape>,
@@ -29,22 +30,24 @@ pub struct Local {
     now_ns: i64,
 }
 
-/// What a query gave.
+/// The result of a query.
 #[derive(Debug, Clone)]
 pub struct Answer {
-    /// Columns.
+    /// The schema of the result.
     pub schema: SchemaRef,
-    /// Rows; in the order of ORDER BY, else in any.
+    /// The rows. Their order is unspecified unless the query has an ORDER BY.
     pub batches: Vec<RecordBatch>,
-    /// What deserves attention.
+    /// Warnings from planning.
     pub warnings: Vec<String>,
-    /// Tables that it read.
+    /// The base tables that the query read.
     pub tables: BTreeSet<String>,
 }
 
 impl Local {
-    /// A session without tables. `partitions`: parts of a query that run beside each other; `batch_rows`: rows that go
-    /// from one step to the next at a time; `now_ns`: the time of `now()`, nanoseconds since 1970.
+    /// Creates a session without tables.
+    ///
+    /// `partitions` is DataFusion's target number of partitions, `batch_rows` is its batch size, and `now_ns` is the
+    /// value of `now()` in nanoseconds since the Unix epoch.
     pub fn new(stores: &Stores, partitions: usize, batch_rows: usize, now_ns: i64) -> Self {
         let state = create_session(stores, now_ns).state();
         let config = state.config().clone().with_target_partitions(partitions).with_batch_size(batch_rows);
@@ -53,7 +56,7 @@ impl Local {
         Self { session, tables: Vec::new(), views: Vec::new(), params: BTreeMap::new(), now_ns }
     }
 
-    /// Adds a table of Parquet files by their locations; rows come in the order of the files.
+    /// Adds a table from the locations of its Parquet files. Rows are read in file order.
     pub async fn table(&mut self, name: &str, files: &[String]) -> Result<(), DataError> {
         let failed = |e: DataFusionError| DataError::from(JobError::at(format!("tables.{name}"), message(&e)));
         let provider = self.scan(files).await.map_err(failed)?;

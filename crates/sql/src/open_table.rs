@@ -21,7 +21,8 @@ pub async fn open(stores: &Stores, table: &Table) -> Result<OpenTable, DataError
     Ok(open_some(stores, table, None).await?.0)
 }
 
-/// Opens the files of a table that pass a sieve; beside it, how many were left out.
+/// Opens the files of a table that `pruner` does not exclude. Returns the table and the number of files that were
+/// skipped.
 async fn open_some(stores: &Stores, table: &Table, sieve: Option<&Sieve<'_>>) -> Result<(OpenTable, usize), DataError> {
     let at = format!("tables.{}", table.name);
     table.rules.known(&at)?;
@@ -42,6 +43,7 @@ async fn open_some(stores: &Stores, table: &Table, sieve: Option<&Sieve<'_>>) ->
     let (in_paths, mut warnings) = partitions::columns(&paths, table, &at)?;
     let (format, of_files) = (formats::of(listed.format), partitions::of_files(table, &in_paths));
     let mut some = None;
+    // Try the files that remain after partition pruning, and use them only if they determine the schema on their own.
     if let Some(sieve) = sieve {
         let all = Partitions::of(paths.iter().copied(), in_paths.clone());
         if let Some(passed) = sieve.passed(stores, &all).await {
@@ -58,23 +60,24 @@ async fn open_some(stores: &Stores, table: &Table, sieve: Option<&Sieve<'_>>) ->
             (format.open(stores, files, &of_files, &at).await?, 0)
         }
     };
+    // A column that is both in the files and in the paths is read from the files.
     for ColumnSpec { name, kind } in &in_paths {
         let Some(held) = open.column(name) else { continue };
         if table.schema.contains_key(name) && types::parse(&held.kind) != types::parse(kind) {
-            let error = JobError::at(format!("{at}.schema.{name}"), format!("column `{name}` is {} in the files", held.kind));
-            return Err(error.hint("CAST in prepare").into());
+            let error = JobError::at(format!("{at}.schema.{name}"), format!("column `{name}` has type {} in the files, which differs from the declared type", held.kind));
+            return Err(error.hint("use CAST in `prepare` to change a column's type").into());
         }
         warnings.remove(name);
         if !format.compares_with_folders() {
-            let told = format!("column `{name}` stands in files and in the names of folders: what stands in the files counts");
-            warnings.insert(name.clone(), format!("{told}; to have the folders', leave it out of the files"));
+            let told = format!("column `{name}` is both in the files and a partition directory; the values in the files are used");
+            warnings.insert(name.clone(), format!("{told}; to use the partition values, remove the column from the files"));
         }
     }
     open.warnings.extend(warnings.into_values().chain(listed.left_out).map(|warning| format!("{at}: {warning}")));
     Ok((open.with_partitions(&in_paths), left_out))
 }
 
-/// Opens the files of a table that was pinned before.
+/// Opens a table whose files were pinned earlier.
 pub async fn pinned(stores: &Stores, table: &QueryTable) -> Result<OpenTable, DataError> {
     if let Some(surveyed) = table.surveyed {
         return Ok(known(table, surveyed));
@@ -83,7 +86,7 @@ pub async fn pinned(stores: &Stores, table: &QueryTable) -> Result<OpenTable, Da
     Ok(formats::of(table.format()).reopen(stores, table, &at).await?.with_partitions(&table.columns))
 }
 
-/// A table over whose files a pass was made before.
+/// Restores a table from the stored results of an earlier pass over its files, without any I/O.
 fn known(table: &QueryTable, surveyed: Surveyed) -> OpenTable {
     let held = table.columns.len().saturating_sub(surveyed.in_paths as usize);
     let (source, facts) = formats::of(table.format()).known(table, surveyed);

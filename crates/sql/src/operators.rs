@@ -1,8 +1,10 @@
-//! How deep an SQL text may nest by its operators. `a + b + c …` is a tree as deep as the chain is long, and parser,
-//! planner and evaluation walk it by recursion: a chain that would not fit a stack is refused as tokens.
+//! Limits on the nesting depth of SQL, checked on tokens before parsing to prevent stack overflows.
 //!
-//! The parser's own recursion limit covers only expressions and queries in parentheses. It does not cover data types, prefixes
-//! such as `INTERVAL`, or anything that it builds in a loop: subscripts, postfix operators and set operations.
+//! The syntax tree of `a + b + c …` is as deep as the chain is long, and the parser, planner and evaluator all traverse
+//! it recursively.
+//!
+//! The parser's own recursion limit covers only expressions and queries in parentheses. It does not cover data types,
+//! prefixes such as `INTERVAL`, or anything that it builds in a loop: subscripts, postfix operators and set operations.
 
 mod backtracking;
 
@@ -12,31 +14,34 @@ use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 
 use sheaf_job::JobError;
 
-/// Bytes of SQL that one query may have.
+/// The maximum length of a query in bytes.
 pub const MAX_SQL_BYTES: usize = 1 << 20;
-/// Levels of nesting that one query may have.
+/// The maximum nesting depth of a query.
 pub const MAX_SQL_DEPTH: usize = 50;
 
-/// Most operators that one expression may chain or nest. Printing a plan takes a few KiB of stack for each.
+/// The maximum number of operators that one expression may chain or nest. Printing a plan uses a few KiB of stack for
+/// each.
 const MOST: usize = 250;
 /// The deepest nesting of brackets, including the angle brackets of types. The parser's own limit for expressions is no higher.
 const MAX_BRACKET_DEPTH: usize = MAX_SQL_DEPTH;
-/// The most queries in one text. Set operations, pipe operators, joins and WITH stack them on top of each other. Each takes two
-/// steps of a plan or more, so a text with more would exceed the limit on steps, which is checked only after planning.
+/// The maximum number of queries in one statement. Set operations, pipe operators, joins and WITH nest them. Each query
+/// needs at least two plan nodes, so a statement with more would exceed the node limit, which is checked only after
+/// planning.
 const MAX_QUERIES: usize = 2_000;
-/// The subscripts and field accesses in a row that do not count as operators, as in `schema.table.column[1]`.
+/// The number of consecutive subscripts and field accesses that do not count as operators, as in
+/// `schema.table.column[1]`.
 const FREE_ACCESSORS: usize = 3;
 
-/// An error where an expression of the text has too many operators. Texts that are no tokens pass: the parser
-/// has better words for them.
+/// Returns an error if `sql` is nested too deeply. SQL that cannot be tokenized passes, because the parser reports a
+/// better error for it.
 pub fn check(sql: &str, path: &str) -> Result<(), JobError> {
     let Ok(all_tokens) = Tokenizer::new(&GenericDialect {}, sql).tokenize() else { return Ok(()) };
     let tokens: Vec<Token> = all_tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))).cloned().collect();
     let brackets = measure_bracket_depth(&tokens);
     if brackets > MAX_BRACKET_DEPTH {
         let error =
-            JobError::at(path, format!("{brackets} levels of parentheses and brackets, at most {MAX_BRACKET_DEPTH} are allowed"));
-        return Err(error.hint("name the inner parts in WITH"));
+            JobError::at(path, format!("parentheses and brackets are nested {brackets} levels deep; at most {MAX_BRACKET_DEPTH} are allowed"));
+        return Err(error.hint("move the inner parts into a WITH clause"));
     }
     let found = depth(&tokens);
     if found <= MOST {
@@ -50,7 +55,7 @@ pub fn check(sql: &str, path: &str) -> Result<(), JobError> {
 fn check_parsing_time(tokens: &[Token], path: &str) -> Result<(), JobError> {
     if backtracking::is_excessive(tokens) {
         let error = JobError::at(path, "the SQL cannot be parsed: it has a syntax error inside deeply nested expressions");
-        return Err(error.hint("check the innermost CAST, CASE, NOT or INTERVAL, or name the inner parts in WITH"));
+        return Err(error.hint("check the innermost CAST, CASE, NOT or INTERVAL, or move the inner parts into a WITH clause"));
     }
     Ok(())
 }
@@ -109,7 +114,7 @@ fn keyword_of(token: &Token) -> Keyword {
     }
 }
 
-/// Between one bracket and its end.
+/// Operator counts for one level of brackets.
 #[derive(Default)]
 struct Level {
     /// Operators since the last comma.
@@ -119,9 +124,9 @@ struct Level {
     ambiguous: usize,
     /// Subscripts and field accesses since the last name or operator.
     accessors: usize,
-    /// Deepest bracket since the last comma.
+    /// The greatest depth of any bracket since the last comma.
     inner: usize,
-    /// Deepest item before the last comma.
+    /// The greatest depth of any list item before the last comma.
     before: usize,
 }
 
@@ -151,8 +156,8 @@ impl Level {
     }
 }
 
-/// An upper bound of the operators above each other in any expression as it is written. Items of a list stand beside
-/// each other. What one SELECT puts into another is weighed when there is a plan.
+/// Returns an upper bound on the operator depth of any expression as written. The items of a list are siblings, so
+/// their depths do not add up. Expressions that one SELECT inlines into another are checked after planning.
 fn depth(tokens: &[Token]) -> usize {
     let (mut outer, mut level) = (Vec::new(), Level::default());
     for (previous, token) in std::iter::once(&Token::EOF).chain(tokens).zip(tokens) {
@@ -174,7 +179,7 @@ fn depth(tokens: &[Token]) -> usize {
     open + level.depth()
 }
 
-/// Returns whether a keyword wraps the expression, type, table or statement beside it, unless it is used as a name.
+/// Returns whether a keyword nests the adjacent expression, type, table or statement, unless it is used as a name.
 fn may_be_operator(keyword: Keyword) -> bool {
     use Keyword as K;
     matches!(

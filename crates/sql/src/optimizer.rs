@@ -1,5 +1,9 @@
-//! The optimizer's rules, and what has to be held back of them: one splits an aggregate into sums of sums, of which each would
-//! be rounded; one pushes constant filters below aggregates over all rows. Filters are kept from estimates that go wrong.
+//! DataFusion's logical optimizer rules, wrapped to avoid inexact or incorrect rewrites.
+//!
+//! * `SingleDistinctToGroupBy` must not split a float sum into a sum of sums, because each would be rounded.
+//! * Filter pushdown must not move a constant filter below a global aggregate.
+//! * Predicates are rewritten where DataFusion would infer wrong column bounds from them.
+//! * Casts and functional dependencies are handled by the submodules.
 
 mod cast_unwrapping;
 pub(crate) mod dependencies;
@@ -16,14 +20,13 @@ use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 
 use crate::deadline::DeadlineRule;
 
-/// Name of the rule that pushes filters down.
+/// The name of DataFusion's filter pushdown rule.
 const PUSHES_FILTERS: &str = "push_down_filter";
 
 type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 type Rules = Vec<Rule>;
 
-/// The same rules in their order, with [`ExactBesideDistinct`] in place of the rule that it holds back. Each checks the
-/// planning deadline.
+/// Returns `rules` in the same order, with the unsafe ones wrapped. Every rule also checks the planning deadline.
 pub fn exact(rules: Rules) -> Rules {
     let held_back = SingleDistinctToGroupBy::new();
     let replace = |rule: Rule| -> Rule {
@@ -38,8 +41,10 @@ pub fn exact(rules: Rules) -> Rules {
     rules.into_iter().map(|rule| Arc::new(DeadlineRule(replace(rule))) as Rule).collect()
 }
 
-/// `sum(y), count(DISTINCT x)` becomes sums of `y` for each `x`, and then a sum of these: right for integers and
-/// decimals. A sum of floats would be rounded once for each `x` and once more, so aggregates with one stay whole.
+/// Runs `SingleDistinctToGroupBy`, except on aggregates that contain a float sum.
+///
+/// The rule rewrites `sum(y), count(DISTINCT x)` to a sum of `y` per `x`, followed by a sum of those sums. That is
+/// exact for integers and decimals, but a float sum would be rounded once per `x` and once more at the end.
 #[derive(Debug)]
 struct ExactBesideDistinct(SingleDistinctToGroupBy);
 
@@ -56,7 +61,8 @@ impl OptimizerRule for ExactBesideDistinct {
         match &plan {
             LogicalPlan::Aggregate(aggregate) if sums_floats(aggregate)? => Ok(Transformed::no(plan)),
             LogicalPlan::Aggregate(aggregate) => {
-                // A sum of sums of decimals has ten more digits than what stands above it was planned for.
+                // A sum of decimal sums has ten more digits of precision than the parent nodes expect, so restore the
+                // original types.
                 let before = Arc::clone(&aggregate.schema);
                 self.0.rewrite(plan, config)?.map_data(|plan| restore::columns(plan, &before))
             }
@@ -65,8 +71,9 @@ impl OptimizerRule for ExactBesideDistinct {
     }
 }
 
-/// An aggregate over all rows has a row also where nothing passes below it. So a filter above it stays there; a constant one
-/// would be pushed through.
+/// Runs filter pushdown, but keeps filters above global aggregates.
+///
+/// A global aggregate returns a row even for empty input, so pushing a constant filter through it changes the result.
 #[derive(Debug)]
 struct AboveTotals(Rule);
 
@@ -92,8 +99,11 @@ impl OptimizerRule for AboveTotals {
     }
 }
 
-/// The same condition in words from which the engine draws no bounds of columns, where it would draw wrong ones. It undoes
-/// casts and divisions as if they cut nothing off: by `x / 5 = 1` it takes `x` for constant, and leaves out a sort by it.
+/// Rewrites a predicate to an equivalent one from which DataFusion infers no column bounds, if the bounds would be
+/// wrong.
+///
+/// DataFusion inverts casts and divisions as if they did not truncate. From `x / 5 = 1` it concludes that `x` is
+/// constant, and then drops a sort by `x`.
 fn unestimated(condition: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     use Operator as O;
     let Expr::BinaryExpr(binary) = &condition else { return Ok(Transformed::no(condition)) };
@@ -101,7 +111,7 @@ fn unestimated(condition: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> 
         O::And => condition.map_children(|term| unestimated(term, schema)),
         O::Eq | O::Lt | O::LtEq | O::Gt | O::GtEq if !condition.contains_outer() => {
             let is_time = |expr: &Expr| matches!(expr.get_type(schema), Ok(DataType::Timestamp(..)));
-            // Row groups are still skipped by this one.
+            // Use `TRY_CAST` for a timestamp-to-date cast, because it still allows row group pruning.
             let condition = condition.map_children(|side| match side {
                 Expr::Cast(cast) if *cast.field.data_type() == DataType::Date32 && is_time(&cast.expr) => {
                     Ok(Transformed::yes(try_cast(*cast.expr, DataType::Date32)))
@@ -115,7 +125,7 @@ fn unestimated(condition: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> 
     }
 }
 
-/// Whether it gives the same for a range of values.
+/// Returns whether `expr` is a truncating division or cast, which maps a range of inputs to the same value.
 fn cuts_off(expr: &Expr, schema: &DFSchema) -> bool {
     match expr {
         Expr::BinaryExpr(binary) => binary.op == Operator::Divide && expr.get_type(schema).is_ok_and(|kind| kind.is_integer()),
@@ -129,7 +139,8 @@ fn cuts_off(expr: &Expr, schema: &DFSchema) -> bool {
     }
 }
 
-/// Whether it is an aggregate with a row for all rows together, or filters of one: the rule merges those and goes on by itself.
+/// Returns whether `plan` is a global aggregate or has grouping sets. Looks through filters, because the pushdown rule
+/// merges adjacent filters and continues below them.
 fn has_total(plan: &LogicalPlan) -> bool {
     if let LogicalPlan::Filter(filter) = plan {
         return has_total(&filter.input);
@@ -138,7 +149,7 @@ fn has_total(plan: &LogicalPlan) -> bool {
     aggregate.group_expr.is_empty() || matches!(aggregate.group_expr[..], [Expr::GroupingSet(_)])
 }
 
-/// Whether it has a sum over all rows, not over distinct values, that is a float.
+/// Returns whether the aggregate contains a non-`DISTINCT` float sum.
 fn sums_floats(aggregate: &Aggregate) -> Result<bool> {
     for expr in &aggregate.aggr_expr {
         if let Expr::AggregateFunction(call) = expr
@@ -178,7 +189,7 @@ mod tests {
         }
     }
 
-    /// Under another name the rule would come back unseen.
+    /// Rules are wrapped by name, so an upstream rename would silently disable a wrapper.
     #[test]
     fn the_rules_that_are_held_back_are_among_the_rules() {
         let names = |rules: &Rules| rules.iter().map(|rule| rule.name().to_owned()).collect::<Vec<_>>();

@@ -1,5 +1,7 @@
-//! A row-wise query, compiled: which columns of the table it reads, and the filters and projections that turn a
-//! batch of them into prepared columns. Every worker compiles the same query to the same steps.
+//! Row-wise queries (filters and projections), compiled to DataFusion physical expressions.
+//!
+//! A compiled query lists the table columns that it reads, and turns a batch of them into prepared columns. Every
+//! worker compiles the same query to the same steps.
 
 mod bundled;
 
@@ -19,14 +21,14 @@ use crate::batches::{batch, cast_strict, prepared_schema};
 use crate::error::DataError;
 use crate::{sql, types};
 
-/// A compiled query.
+/// A compiled row-wise query.
 #[derive(Debug)]
 pub struct Rowwise {
-    /// Columns of the table that it reads, by index, in the order in which it takes them.
+    /// Indices of the table columns that the query reads, in the order in which it expects them.
     pub source: Vec<usize>,
     input: SchemaRef,
     steps: Vec<Step>,
-    /// Prepared columns that it gives.
+    /// Schema of the prepared columns that the query returns.
     pub schema: SchemaRef,
 }
 
@@ -36,17 +38,18 @@ enum Step {
     Project(Vec<Arc<dyn PhysicalExpr>>, SchemaRef),
 }
 
-/// What a batch became.
+/// The result of evaluating a row-wise query on one batch.
 #[derive(Debug)]
 pub struct Evaluated {
-    /// Prepared columns of the rows that were kept.
+    /// Prepared columns of the rows that passed the filters.
     pub batch: RecordBatch,
-    /// Position of each kept row in the source batch.
+    /// Position of each retained row in the source batch.
     pub kept: UInt32Array,
 }
 
 impl Rowwise {
-    /// Compiles a plan that [`sql::plan`] let through. `columns`: the prepared columns wanted, all if absent.
+    /// Compiles a validated row-wise plan. `columns` selects the prepared columns to compute, or all of them if it is
+    /// `None`.
     pub fn compile(
         session: &SessionContext,
         plan: &LogicalPlan,
@@ -104,17 +107,18 @@ impl Rowwise {
         Ok(Some(Self { source, input: nullable(&selected), steps: Vec::new(), schema: prepared_schema(&selected, path)? }))
     }
 
-    /// A query that takes columns as they are.
+    /// Returns a query that passes the `source` columns through unchanged.
     pub fn identity(source: Vec<usize>, schema: SchemaRef) -> Self {
         Self { source, input: Arc::clone(&schema), steps: Vec::new(), schema }
     }
 
-    /// True where rows may be dropped.
+    /// Returns whether the query may drop rows.
     pub fn filters(&self) -> bool {
         self.steps.iter().any(|s| matches!(s, Step::Filter(_)))
     }
 
-    /// Computes the prepared columns of `rows` rows whose columns stand in the order of `source`, as the table types them.
+    /// Computes the prepared columns of `rows` rows. `columns` must be in the order of `source`, with the table's
+    /// types.
     pub fn evaluate(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<Evaluated, DataFusionError> {
         let mut batch = batch(&self.input, columns, rows)?;
         let mut kept = UInt32Array::from_iter_values(0..rows as u32);
@@ -137,6 +141,7 @@ impl Rowwise {
         Ok(Evaluated { batch: as_prepared(&batch, &self.schema)?, kept })
     }
 
+    /// Appends the steps of `plan`, from the table scan upward.
     fn add(&mut self, plan: &LogicalPlan, path: &str) -> Result<(), Compile> {
         match plan {
             LogicalPlan::SubqueryAlias(alias) => self.add(&alias.input, path),
@@ -159,7 +164,7 @@ impl Rowwise {
                 Ok(())
             }
             LogicalPlan::EmptyRelation(_) => Err(Compile::Job(
-                JobError::at(path, "the query gives no rows: its condition is never true").hint("change the WHERE clause"),
+                JobError::at(path, "the query returns no rows: its predicate is always false").hint("change the WHERE clause"),
             )),
             other => Err(Compile::Query(DataFusionError::NotImplemented(format!("{} is not row-wise", other.display())))),
         }
@@ -177,7 +182,7 @@ impl From<DataFusionError> for Compile {
     }
 }
 
-/// Rows of a query with the types that prepared rows have.
+/// Casts the result of a query to the prepared column types.
 pub fn as_prepared(rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, DataFusionError> {
     let cast = |(array, field): (&ArrayRef, &Arc<Field>)| cast_strict(array, field.data_type());
     let columns = rows.columns().iter().zip(schema.fields()).map(cast).collect::<Result<Vec<_>, _>>()?;
@@ -187,7 +192,7 @@ pub fn as_prepared(rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch
 fn mask(predicate: &dyn PhysicalExpr, batch: &RecordBatch) -> Result<BooleanArray, DataFusionError> {
     let value = predicate.evaluate(batch)?.into_array(batch.num_rows())?;
     let mask = value.as_any().downcast_ref::<BooleanArray>();
-    let mask = mask.ok_or_else(|| DataFusionError::Plan("the condition is not a truth value".to_owned()))?;
+    let mask = mask.ok_or_else(|| DataFusionError::Plan("the predicate is not a boolean".to_owned()))?;
     Ok(if mask.null_count() > 0 { prep_null_mask_filter(mask) } else { mask.clone() })
 }
 
@@ -195,7 +200,7 @@ fn physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>, Dat
     create_physical_expr(expr, schema, &Default::default(), &PhysicalPlanningContext::default())
 }
 
-/// Keeps some columns of a plan; the optimiser then drops what only the others need.
+/// Projects a plan to the columns `names`, so that the optimizer can prune the rest.
 fn narrow(plan: &LogicalPlan, names: &[String]) -> Result<LogicalPlan, DataFusionError> {
     let schema = plan.schema();
     let positions = types::index_by_name(schema.as_arrow());
@@ -206,7 +211,7 @@ fn narrow(plan: &LogicalPlan, names: &[String]) -> Result<LogicalPlan, DataFusio
     };
     let columns = names.iter().map(column).collect::<Result<Vec<_>, DataFusionError>>()?;
     match columns.is_empty() {
-        // A projection without columns would leave nothing that knows the number of rows.
+        // An empty projection would lose the row count.
         true => LogicalPlanBuilder::from(plan.clone()).project([datafusion::prelude::lit(true).alias("row")])?.build(),
         false => LogicalPlanBuilder::from(plan.clone()).project(columns)?.build(),
     }

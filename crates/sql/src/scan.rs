@@ -1,13 +1,14 @@
-//! Pinned tables as a query engine scans them: file scans of the engine's own kind over exactly the pinned files, so
-//! that a plan with them can be taken to any process with the same stores. Values are those of our own readers: same
-//! types, same nulls, same errors.
+//! Table scans: a DataFusion `TableProvider` over the pinned files of a table.
 //!
-//! * The path of each file holds its pin ([`pinned`]): a changed file is an error wherever it is read.
-//! * Parquet row groups are skipped by footers only where the query touches no float column: NaN is greater than all
-//!   numbers, and a footer's bounds leave it out. What is skipped depends on footers and query alone.
-//! * Delimited text is scanned as text, and `from_text` above the scan makes of it the values of our reader; the engine's own typed
-//!   scan reads numbers and times otherwise, and forgets the text that stands for null when a plan travels. Against our reader an
-//!   error names column and value, not file and record.
+//! The scans are ordinary DataFusion file scans, so a plan can be serialized and run by any process with the same
+//! object stores. They give the same types, nulls and errors as Sheaf's own readers.
+//!
+//! * The path of each file includes its pinned version ([`pinned`]), so reading a changed file fails in every process.
+//! * Parquet row groups are pruned by their statistics only if the query reads no float column: NaN is greater than all
+//!   numbers, but min and max statistics ignore it. Pruning depends only on the footers and the query.
+//! * CSV columns are scanned as strings and parsed by `from_text` above the scan. DataFusion's typed CSV scan parses
+//!   numbers and timestamps differently, and loses the null marker when a plan is serialized. Unlike in Sheaf's own
+//!   reader, a parse error names the column and the value but not the file and the record.
 
 mod facts;
 pub mod rows;
@@ -50,18 +51,18 @@ use crate::types::{self, ColumnSpec};
 use crate::{formats, pinned};
 use sheaf_job::{CsvOptions, Format};
 
-/// A plan that gives the rows of files.
+/// The result of planning a scan.
 type Scanned = QueryResult<Arc<dyn ExecutionPlan>>;
 
-/// What a query engine scans a pinned table by. Nothing is read yet.
+/// Returns a DataFusion table provider for a pinned table. Nothing is read yet.
 pub fn provider(stores: &Stores, name: &str, table: &OpenTable) -> Result<Arc<dyn TableProvider>, DataError> {
     let internal = |message: &str| DataError::internal(format!("table {name}"), message);
-    // A Delta table may have none.
+    // A Delta table may have no files.
     let Some(first) = table.files.first() else {
         return Ok(Arc::new(EmptyTable::new(table::planning_schema(&table.columns))));
     };
     let url = pinned::url(first)?;
-    let format = table.source.format().ok_or_else(|| internal("materialised rows are read by the shard reader"))?;
+    let format = table.source.format().ok_or_else(|| internal("materialized rows must be read by the shard reader"))?;
     let files = table.files.iter().map(|file| located(stores, file, &url)).collect::<Result<Vec<_>, _>>()?;
     Ok(Arc::new(Pinned {
         name: name.to_owned(),
@@ -79,11 +80,11 @@ pub fn provider(stores: &Stores, name: &str, table: &OpenTable) -> Result<Arc<dy
 fn located(stores: &Stores, file: &PinnedFile, url: &ObjectStoreUrl) -> Result<ObjectMeta, DataError> {
     match pinned::url(file)? == *url {
         true => pinned::meta(stores, file),
-        false => Err(DataError::internal(&file.location, "the files of a table lie in several stores")),
+        false => Err(DataError::internal(&file.location, "the files of a table must all be in the same object store")),
     }
 }
 
-/// A pinned table.
+/// A DataFusion table provider over a fixed list of pinned files.
 #[derive(Debug, Clone)]
 struct Pinned {
     name: String,
@@ -92,7 +93,7 @@ struct Pinned {
     columns: Vec<ColumnSpec>,
     schema: SchemaRef,
     format: Format,
-    /// How fields are written, where they are text.
+    /// The CSV options, if the files are CSV.
     text: CsvOptions,
     known: Known,
     partitions: Partitions,
@@ -112,7 +113,7 @@ impl TableProvider for Pinned {
         Some(self.known.statistics.clone())
     }
 
-    /// Conditions only skip files and row groups; they are evaluated above the scan all the same.
+    /// Filters are only used to prune files and row groups, so DataFusion must still evaluate them above the scan.
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> QueryResult<Vec<TableProviderFilterPushDown>> {
         let skips =
             |filter: &Expr| self.is_about_paths(filter) || (formats::of(self.format).skips_rows() && self.prunable(filter));
@@ -144,14 +145,15 @@ impl TableProvider for Pinned {
 }
 
 impl Pinned {
-    /// Whether a condition is over columns that have one value in each file.
+    /// Returns whether a predicate is deterministic and refers only to partition columns.
     fn is_about_paths(&self, filter: &Expr) -> bool {
         let columns = filter.column_refs();
         let is_in_path = |name: &str| self.partitions.columns.iter().any(|column| column.name == name);
         !filter.is_volatile() && !columns.is_empty() && columns.iter().all(|column| is_in_path(&column.name))
     }
 
-    /// The table with those files alone for which such conditions hold; with one if there is none.
+    /// Applies partition pruning: returns the table with only the files that satisfy the predicates. If none does, the
+    /// first file is kept.
     fn narrowed(&self, state: &dyn Session, conditions: Vec<Expr>) -> QueryResult<Cow<'_, Self>> {
         let Some(condition) = conjunction(conditions) else { return Ok(Cow::Borrowed(self)) };
         let files = self.partitions.batch()?;
@@ -169,13 +171,13 @@ impl Pinned {
         Ok(Cow::Owned(table))
     }
 
-    /// Whole files by a source of ours.
+    /// Plans a scan of whole files with a [`RowFormat`] decoder.
     fn scan_rows(&self, state: &dyn Session, format: Format, columns: Vec<usize>, limit: Option<usize>) -> Scanned {
         let source = rows::RowSource::try_new(format, self.in_files(Arc::clone))?;
         self.data_source(state, Arc::new(source), columns, limit)
     }
 
-    /// Row groups by the engine's own source.
+    /// Plans a scan with DataFusion's `ParquetSource`.
     fn scan_parquet(
         &self,
         state: &dyn Session,
@@ -189,6 +191,7 @@ impl Pinned {
         let cache = state.runtime_env().cache_manager.get_file_metadata_cache();
         let store = state.runtime_env().object_store(&self.url)?;
         let by_name = columns_by_name(&self.columns);
+        // Unannotated strings, UUIDs and Spark vectors are scanned in their stored types and converted above the scan.
         let bytes = |name: &str| {
             let column = by_name.get(name)?;
             let kinds = [
@@ -214,7 +217,7 @@ impl Pinned {
         if any { self.values(state, scan, columns, |name| bytes(name).map(|_| CsvOptions::default())) } else { Ok(scan) }
     }
 
-    /// Text columns, and above them what they mean.
+    /// Plans a CSV scan that reads all columns as strings, with a projection above it that parses them.
     fn scan_text(&self, state: &dyn Session, columns: Vec<usize>, limit: Option<usize>) -> QueryResult<Arc<dyn ExecutionPlan>> {
         let options = &self.text;
         let text = |field: &Arc<Field>| Arc::new(Field::new(field.name(), DataType::Utf8, true));
@@ -241,7 +244,8 @@ impl Pinned {
         }
     }
 
-    /// Columns of a scan; those that are text in a file written as `how` says are read as their types.
+    /// Adds a projection above a scan that converts columns to their table types. `conversion` returns the parse
+    /// options for a column, or `None` if it needs no conversion.
     fn values(
         &self,
         state: &dyn Session,
@@ -264,7 +268,7 @@ impl Pinned {
         Ok(Arc::new(ProjectionExec::try_new(values, scan)?))
     }
 
-    /// The columns that stand in files, each as `read` has it, and those that stand in paths.
+    /// Returns the schema of the scan: the file columns, each mapped by `map_field`, and the partition columns.
     fn in_files(&self, read: impl Fn(&Arc<Field>) -> Arc<Field>) -> TableSchema {
         let held = self.schema.fields().len() - self.partitions.columns.len();
         let fields: Vec<_> = self.schema.fields()[..held].iter().map(read).collect();
@@ -278,7 +282,8 @@ impl Pinned {
         columns: Vec<usize>,
         limit: Option<usize>,
     ) -> QueryResult<Arc<dyn ExecutionPlan>> {
-        // In the order of the table; the engine's own split would sort by paths, which begin with pins.
+        // Group the files in table order. DataFusion's own grouping would sort them by path, which begins with the
+        // pinned version.
         let most = self.files.len().div_ceil(state.config().target_partitions().max(1)).max(1);
         let file = |(i, meta): (usize, &ObjectMeta)| PartitionedFile {
             partition_values: self.partitions.values.get(i).cloned().unwrap_or_default(),
@@ -299,7 +304,7 @@ impl Pinned {
         Ok(DataSourceExec::from_data_source(config))
     }
 
-    /// True where a condition may skip row groups.
+    /// Returns whether a predicate can be used to prune row groups.
     fn prunable(&self, filter: &Expr) -> bool {
         let columns = filter.column_refs();
         !filter.is_volatile()
@@ -312,7 +317,8 @@ fn columns_by_name(columns: &[ColumnSpec]) -> HashMap<&str, &ColumnSpec> {
     columns.iter().map(|column| (column.name.as_str(), column)).collect()
 }
 
-/// How Parquet files are read: times as our reader reads them, rows that are not asked for never skipped on a guess.
+/// Returns the Parquet options for a scan. INT96 timestamps are read as microseconds, as in Sheaf's own reader, and
+/// statistics, page indexes and Bloom filters are used only if `prune` is set.
 fn parquet_options(state: &dyn Session, prune: bool) -> TableParquetOptions {
     let mut global = state.config_options().execution.parquet.clone();
     global.coerce_int96 = Some("us".to_owned());

@@ -1,5 +1,7 @@
-//! The one place that builds DataFusion sessions: our stores, UTC, our functions, nothing that writes. A
-//! session plans queries; data is read by our own readers.
+//! Construction of DataFusion sessions.
+//!
+//! All sessions are built here. They use the configured object stores, the UTC time zone and Sheaf's functions, and
+//! they cannot write. A session plans queries; Sheaf's own readers read the data.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,15 +19,15 @@ use crate::sql::bundles::{BundlePlanner, normalize_bundle, sort_key};
 use crate::stores::{StoreOptions, Stores};
 use crate::{functions, optimizer, physical, pinned, types};
 
-/// `x IS NOT FALSE` and its like never give null, and are said to in plans as they run: what an aggregate reads is not compared
-/// with what was planned.
+/// Disables DataFusion's check that an aggregate's physical input schema matches the logical one. Expressions such as
+/// `x IS NOT FALSE` are never null, but physical plans report them as nullable.
 pub const UNCHECKED_NULLS: bool = true;
 
-/// A session whose clock stands at `now_ns` (nanoseconds since 1970, UTC). Names are case-sensitive as they
-/// are written.
+/// Creates a session in which `now()` is fixed at `now_ns` nanoseconds since the Unix epoch. Identifiers are
+/// case-sensitive.
 pub fn create_session(stores: &Stores, now_ns: i64) -> SessionContext {
     let runtime = RuntimeEnvBuilder::new().with_object_store_registry(Arc::new(Registry(stores.clone()))).build_arc();
-    let runtime = runtime.expect("a runtime without disk or memory limits has nothing that can fail");
+    let runtime = runtime.expect("building a runtime without disk or memory limits cannot fail");
     let state = SessionStateBuilder::new()
         .with_config(config())
         .with_runtime_env(runtime)
@@ -58,20 +60,20 @@ fn config() -> SessionConfig {
     let options = config.options_mut();
     options.execution.time_zone = Some(types::UTC.to_owned());
     options.execution.enable_file_stream_work_stealing = false;
-    // Filters that grow while a query runs skip row groups by footers, which leave NaN out: `ORDER BY x DESC LIMIT n`
-    // lost rows so, as many as timing had it.
+    // Dynamic filters prune row groups by Parquet statistics, which exclude NaN. With them, `ORDER BY x DESC LIMIT n`
+    // loses a timing-dependent number of rows.
     options.optimizer.enable_dynamic_filter_pushdown = false;
     options.optimizer.enable_topk_dynamic_filter_pushdown = false;
     options.optimizer.enable_join_dynamic_filter_pushdown = false;
     options.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
-    // As the query engine has it, so that one process and many plan the same: subqueries become joins.
+    // Turn scalar subqueries into joins, as Ballista does, so that local and distributed plans agree.
     options.optimizer.enable_physical_uncorrelated_scalar_subquery = false;
     options.sql_parser.enable_ident_normalization = false;
     options.execution.skip_physical_aggregate_schema_check = UNCHECKED_NULLS;
     config
 }
 
-/// Serves the configured stores and registers nothing of its own.
+/// An object store registry that serves the configured stores and ignores new registrations.
 #[derive(Debug)]
 struct Registry(Stores);
 
@@ -87,7 +89,7 @@ impl ObjectStoreRegistry for Registry {
     }
 }
 
-/// All functions, by name.
+/// Returns all user-visible functions, sorted by name.
 pub fn known() -> Vec<Known> {
     let session = Stores::new(StoreOptions::default()).map(|stores| create_session(&stores, 0));
     let Ok(session) = session else { return Vec::new() };

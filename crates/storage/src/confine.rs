@@ -1,5 +1,7 @@
-//! A store that serves only an allowed area: some local folders, or some prefixes of a bucket. Every call is
-//! checked, symlinks followed first; this is the last door, whatever path led here.
+//! Path sandboxing: an `ObjectStore` wrapper that allows access only to some local directories or bucket prefixes.
+//!
+//! Every call is checked, and symlinks are resolved before the check. This is the last line of defense: it applies no
+//! matter how the caller obtained the path.
 
 use std::fmt;
 use std::path::{Path as FsPath, PathBuf};
@@ -14,16 +16,16 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
 };
 
-/// What a [`Confined`] store may serve.
+/// The locations that a [`SandboxedStore`] may access.
 #[derive(Debug, Clone)]
 pub(crate) enum Area {
-    /// Local folders, canonical.
+    /// Local directories, as canonical paths.
     Folders(Arc<[PathBuf]>),
     /// Key prefixes of one bucket.
     Prefixes(Arc<[Path]>),
 }
 
-/// A store and the area it serves.
+/// An object store that rejects every path outside its allowed roots.
 #[derive(Debug, Clone)]
 pub(crate) struct Confined {
     inner: Arc<dyn ObjectStore>,
@@ -37,16 +39,17 @@ impl fmt::Display for Confined {
 }
 
 impl Confined {
-    /// Local folders; they must be canonical.
+    /// Creates a local file system store that is restricted to the given directories, which must be canonical paths.
     pub(crate) fn local(folders: Vec<PathBuf>) -> Self {
         Self { inner: Arc::new(LocalFileSystem::new()), area: Area::Folders(folders.into()) }
     }
 
-    /// Prefixes of one bucket.
+    /// Restricts the store of one bucket to the given key prefixes.
     pub(crate) fn bucket(inner: Arc<dyn ObjectStore>, prefixes: Vec<Path>) -> Self {
         Self { inner, area: Area::Prefixes(prefixes.into()) }
     }
 
+    /// Returns a permission error if the location is outside the allowed roots.
     fn check(&self, location: &Path) -> Result<()> {
         let allowed = match &self.area {
             Area::Folders(folders) => within(folders, &local_path(location)?).is_some(),
@@ -55,7 +58,8 @@ impl Confined {
         if allowed { Ok(()) } else { Err(refused(location)) }
     }
 
-    /// Reading a device or a pipe would block or lie, so only regular files are opened.
+    /// Checks that the location is allowed and, if it is local, that it is a regular file. Reading a device or a pipe
+    /// could block or return different data each time.
     fn check_read(&self, location: &Path) -> Result<()> {
         self.check(location)?;
         if let Area::Folders(_) = self.area
@@ -77,13 +81,14 @@ fn local_path(location: &Path) -> Result<PathBuf> {
     LocalFileSystem::new().path_to_filesystem(location)
 }
 
-/// The path with symlinks followed as far as it exists, if that lies in one of the folders.
+/// Returns the canonical form of `path` if it is inside one of the directories. The path does not have to exist.
 pub(crate) fn within(folders: &[PathBuf], path: &FsPath) -> Option<PathBuf> {
     let canonical = canonical(path)?;
     folders.iter().any(|f| canonical.starts_with(f)).then_some(canonical)
 }
 
-/// Follows symlinks of the part of the path that exists; `None` for paths that cannot be judged.
+/// Resolves symlinks in the existing part of the path and appends the rest. Returns `None` if the path cannot be
+/// resolved.
 fn canonical(path: &FsPath) -> Option<PathBuf> {
     let (mut missing, mut looks) = (Vec::new(), 0);
     let mut existing = path;
@@ -97,41 +102,45 @@ fn canonical(path: &FsPath) -> Option<PathBuf> {
                 missing.push(existing.file_name()?.to_owned());
                 existing = existing.parent()?;
             }
-            // A dangling symlink would be followed by a write: what cannot be resolved is refused.
+            // A write would follow a dangling symlink, so a path that cannot be resolved is rejected.
             Ok(meta) if meta.is_symlink() || looks == MOST_LOOKS => return None,
-            // Somebody has just made it, as two jobs do that write the same object.
+            // The path was created concurrently, for example by another job that writes the same object. Try again.
             Ok(_) => looks += 1,
         }
     }
 }
 
-/// How often a path is looked at again that is there and still has no canonical form.
+/// Maximum number of retries for a path that exists but cannot be canonicalized.
 const MOST_LOOKS: u32 = 8;
 
-/// What lies below a folder.
+/// The result of listing a local directory recursively.
 #[derive(Debug, Default)]
 pub(crate) struct Walked {
-    /// Files under the names that lead to them, in byte order.
+    /// The files, in byte order. Symlinks in their paths are not resolved.
     pub(crate) files: Vec<Path>,
-    /// Symlinks that lead out of the folders: their target, and whether it is a folder.
+    /// Symlinks that point outside the allowed directories: the path of each link, and whether it points to a
+    /// directory.
     pub(crate) leaving: Vec<(Path, bool)>,
-    /// Objects that somebody is writing, or has not written to the end.
+    /// Staging files of writes that are in progress or were interrupted.
     pub(crate) unfinished: Vec<PathBuf>,
 }
 
-/// Whether a file is where `LocalFileSystem` writes an object before it gets its name: `NAME#1`, `NAME#2` … It is no
-/// object, and cannot be asked for as one. Who is killed while writing leaves it behind.
+/// Returns whether a file is a staging file (`NAME#1`, `NAME#2`, ...), which `LocalFileSystem` writes before it renames
+/// the file to `NAME`. Such a file cannot be accessed as an object. A process that is killed during a write leaves one
+/// behind.
 fn is_unfinished(path: &FsPath) -> bool {
     let name = path.file_name().map(|name| name.to_string_lossy());
     let digits = name.as_deref().and_then(|name| name.split_once('#')).map(|(_, digits)| digits);
     digits.is_some_and(|digits| !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()))
 }
 
-/// Most folders of a listing: links can lead to one folder by many ways.
+/// Maximum number of directories visited by one listing. Symlinks can make a directory reachable by very many paths.
 const MOST_FOLDERS: usize = 100_000;
 
-/// Files below a folder, symlinks inside the folders followed. Hidden entries are left out. A file that is reached
-/// by two ways is there twice; a link to a folder above it ends there.
+/// Lists the files under `prefix` recursively, following symlinks that stay inside the allowed directories.
+///
+/// Hidden entries are skipped. A file that is reachable by two paths is listed twice. A link to an ancestor directory
+/// is not followed.
 pub(crate) fn walk(folders: &[PathBuf], prefix: &Path) -> Result<Walked> {
     let start = local_path(prefix)?;
     let Some(real) = within(folders, &start) else { return Err(refused_local(&start)) };
@@ -140,10 +149,10 @@ pub(crate) fn walk(folders: &[PathBuf], prefix: &Path) -> Result<Walked> {
     while let Some((folder, above)) = open.pop() {
         visited += 1;
         if visited > MOST_FOLDERS {
-            return Err(generic(std::io::Error::other(format!("more than {MOST_FOLDERS} folders below {prefix}"))));
+            return Err(generic(std::io::Error::other(format!("cannot list {prefix}: it has more than {MOST_FOLDERS} subdirectories"))));
         }
         for path in entries(&folder)? {
-            // A link to nothing holds no rows.
+            // Skip dangling symlinks.
             let Ok(meta) = std::fs::metadata(&path) else { continue };
             match within(folders, &path) {
                 None => found.leaving.push((Path::from_absolute_path(&path)?, meta.is_dir())),
@@ -161,7 +170,7 @@ pub(crate) fn walk(folders: &[PathBuf], prefix: &Path) -> Result<Walked> {
     Ok(found)
 }
 
-/// Entries of a folder that are not hidden, sorted; none if there is no such folder.
+/// Returns the sorted entries of a directory, without hidden ones. A missing directory has no entries.
 fn entries(folder: &FsPath) -> Result<Vec<PathBuf>> {
     let entries = match std::fs::read_dir(folder) {
         Ok(entries) => entries,
@@ -255,7 +264,7 @@ impl ObjectStore for Confined {
     }
 }
 
-/// What is known of a file that was listed; nothing if it was removed since.
+/// Returns the metadata of a listed file, or `None` if it has been deleted since.
 async fn head(inner: Arc<dyn ObjectStore>, path: Path) -> Result<Option<ObjectMeta>> {
     match inner.head(&path).await {
         Ok(meta) => Ok(Some(meta)),

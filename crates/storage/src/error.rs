@@ -1,105 +1,106 @@
-//! What can go wrong between a location and a prepared row, sorted by what the caller can do about it.
+//! Errors from reading and writing data, classified by what the caller can do about them.
 
 use sheaf_job::JobError;
 
-/// An error of this crate's data path.
+/// An error from resolving a location, accessing an object store, reading a table or running a query.
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
-    /// The job is wrong: fix the file.
+    /// The job is invalid. The user must fix the job file.
     #[error(transparent)]
     Job(#[from] JobError),
-    /// The data is bad: fix the input.
+    /// The input data is invalid. The user must fix the data.
     #[error("{what}: {message}")]
     Input {
-        /// File, table or column.
+        /// The file, table or column.
         what: String,
-        /// What is wrong with it.
+        /// A description of the problem.
         message: String,
     },
-    /// A query does not fit the memory of who computes it: give more, or ask for less at a time.
-    #[error("{what}: it needs more memory than its workers may take: {message}")]
+    /// A query ran out of memory. The user must give the workers more memory or process less data at a time.
+    #[error("{what}: out of memory (the workers' memory limit was exceeded): {message}")]
     Memory {
         /// The query.
         what: String,
-        /// What asked for memory, and how much there was.
+        /// The operator that requested memory, and the amount that was available.
         message: String,
     },
-    /// A pinned file is no longer what it was when the job was accepted.
+    /// A pinned file was modified or deleted after the job was accepted.
     #[error("input changed: {file}")]
     InputChanged {
         /// Location of the file.
         file: String,
     },
-    /// The location is not one that this process may use.
+    /// This process is not allowed to access the location.
     #[error("{location}: {reason}{}", .remedy.as_ref().map_or_else(String::new, |remedy| format!("; {remedy}")))]
     Denied {
         /// The location as it was given.
         location: String,
-        /// Why it is refused.
+        /// The reason why access is denied.
         reason: String,
-        /// How it can be allowed, where it can.
+        /// Instructions for allowing the location, if that is possible.
         remedy: Option<String>,
     },
-    /// Nothing is stored there.
+    /// No object exists at the location.
     #[error("{location} not found")]
     NotFound {
         /// The location.
         location: String,
     },
     /// The object store failed.
-    #[error("{action} {location}")]
+    #[error("failed to {action} {location}")]
     Store {
-        /// What was tried: read, write, list, delete.
+        /// The operation that failed: read, write, list or delete.
         action: &'static str,
         /// The location.
         location: String,
-        /// What the store said.
+        /// The error from the object store.
         source: object_store::Error,
     },
-    /// The options of this process are wrong.
+    /// An option of this process is invalid.
     #[error("{option}: {message}")]
     Options {
         /// The option.
         option: String,
-        /// What is wrong with it.
+        /// A description of the problem.
         message: String,
     },
-    /// A stored document or file of ours cannot be used, or this process failed on its own.
+    /// An internal error, or a document or file that Sheaf wrote cannot be used.
     #[error("{what}: {message}")]
     Internal {
-        /// What was being worked on.
+        /// The object or component that was being processed.
         what: String,
-        /// What happened.
+        /// A description of the problem.
         message: String,
     },
-    /// The local temporary folder failed.
-    #[error("{action} in the temporary folder")]
+    /// An I/O error in the local temporary directory.
+    #[error("failed to {action} in the temporary directory")]
     Spill {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// What the system said.
+        /// The error from the operating system.
         source: std::io::Error,
     },
 }
 
 impl DataError {
-    /// Bad data in a file, table or column.
+    /// Returns an error for invalid data in a file, table or column.
     pub fn input(what: impl Into<String>, message: impl Into<String>) -> Self {
         Self::Input { what: what.into(), message: message.into() }
     }
 
-    /// A location that is refused.
+    /// Returns an error for a location that cannot be accessed.
     pub fn denied(location: impl Into<String>, reason: impl Into<String>) -> Self {
         Self::Denied { location: location.into(), reason: reason.into(), remedy: None }
     }
 
-    /// A location that is refused until somebody allows it.
+    /// Returns an error for a location that the operator has not allowed. `remedy` explains how to allow it, and may be
+    /// empty.
     pub fn not_allowed(location: &str, reason: &str, remedy: &str) -> Self {
         let remedy = (!remedy.is_empty()).then(|| remedy.to_owned());
         Self::Denied { location: location.to_owned(), reason: reason.to_owned(), remedy }
     }
 
-    /// A fault of ours.
+    /// Returns an internal error.
     pub fn internal(what: impl Into<String>, message: impl ToString) -> Self {
         Self::Internal { what: what.into(), message: message.to_string() }
     }
@@ -109,7 +110,7 @@ impl DataError {
         Self::store(action, location, object_store::Error::Generic { store: "coordinator", source: message.into() })
     }
 
-    /// Sorts an error of a store by what can be done about it.
+    /// Converts an object store error to the matching variant.
     pub fn store(action: &'static str, location: &str, source: object_store::Error) -> Self {
         use object_store::Error as E;
         let location = location.to_owned();
@@ -120,14 +121,15 @@ impl DataError {
         }
     }
 
-    /// True where the same call may succeed later: the store failed, not the job or the data.
+    /// Returns whether the same call may succeed later, because the store or the disk failed and the job and data are
+    /// not at fault.
     pub fn retryable(&self) -> bool {
         use object_store::Error as E;
         matches!(self, Self::Store { source: E::Generic { .. } | E::JoinError { .. }, .. } | Self::Spill { .. })
     }
 
-    /// True where it may be this machine or process alone that cannot: a folder is not mounted or not allowed here, a disk is
-    /// full. Elsewhere the same call may succeed.
+    /// Returns whether the error may be specific to this machine or process, so that the same call may succeed on
+    /// another one. Examples are a directory that is not mounted or not allowed here, and a full disk.
     pub fn is_of_machine(&self) -> bool {
         match self {
             Self::Denied { .. } | Self::NotFound { .. } | Self::InputChanged { .. } => true,
@@ -136,7 +138,7 @@ impl DataError {
         }
     }
 
-    /// True where the job itself must be changed.
+    /// Returns whether the job itself must be changed.
     pub fn is_job(&self) -> bool {
         matches!(self, Self::Job(_))
     }

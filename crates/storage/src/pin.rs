@@ -1,7 +1,9 @@
-//! Pinned files: what a file was when the job was accepted, and reads that fail once it is something else.
-//! Every byte of input is read here, with If-Match; a local file is looked at again after each read, so
-//! that a rewrite during the read is seen too. A local file counts as the same by inode, time of change
-//! (microseconds, as fine as the file system keeps it) and size.
+//! File pinning: records the version of each input file when a job is accepted, and fails any later read of a different
+//! version.
+//!
+//! All input is read through this module, with conditional requests (`If-Match`). A local file is checked again after
+//! each read, which also detects a rewrite during the read. A local file counts as unchanged if its inode, size and
+//! modification time (in microseconds, as far as the file system records them) are the same.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -22,27 +24,27 @@ use crate::read_transform::Packing;
 use crate::stores::metadata_cache::{ContentKey, EncodedFooter, MetadataCache};
 use crate::stores::{Stores, is_remote};
 
-/// Files that are opened at the same time.
+/// The number of files that are opened concurrently.
 pub const PARALLEL: usize = 16;
 
-/// Bytes that are read at once where many are wanted.
+/// The size of one read when a large range is streamed.
 pub const PIECE: u64 = 4 << 20;
 
-/// A file as it was when the job was accepted.
+/// The location and version of a file at the time when the job was accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PinnedFile {
-    /// Path below the table's root; part of row ids and of the global order.
+    /// The path relative to the table's root. It is part of row ids and determines the global row order.
     pub path: String,
-    /// Canonical location.
+    /// The canonical location.
     pub location: String,
-    /// Bytes.
+    /// The size in bytes.
     pub size: u64,
-    /// The store's tag of the content; of local files inode, time of change and size.
+    /// The ETag. For a local file, it is derived from the inode, the modification time and the size.
     pub etag: Option<String>,
-    /// Time of the last change, nanoseconds since 1970.
+    /// The modification time, in nanoseconds since the Unix epoch.
     pub modified_ns: i64,
-    /// How its bytes become those that are read, where they are not the same.
+    /// The decompression, transcoding or rewriting that is applied while reading, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub packing: Option<Packing>,
 }
@@ -68,7 +70,7 @@ impl PinnedFile {
         Ok(PinnedObject { footers: Some(stores.footer_cache()), ..self.open_in(store, path, stores.meter()) })
     }
 
-    /// Opens the file in the store that its location resolves to, under its path there; bytes read are counted in
+    /// Opens the file at `path` in `store`, which its location must resolve to. Bytes that are read are added to
     /// `meter`.
     pub fn open_in(&self, store: Arc<dyn ObjectStore>, path: Path, meter: Arc<AtomicU64>) -> PinnedObject {
         let local = !is_remote(&self.location);
@@ -76,7 +78,7 @@ impl PinnedFile {
     }
 }
 
-/// All bytes of a range, into memory that is not cleared first.
+/// Reads exactly the bytes of a range, without zeroing the buffer first.
 fn read_range(mut file: &File, range: &Range<u64>) -> io::Result<Bytes> {
     let wanted = range.end.saturating_sub(range.start);
     let mut bytes = Vec::with_capacity(wanted as usize);
@@ -99,7 +101,7 @@ pub struct PinnedObject {
 }
 
 impl PinnedObject {
-    /// What is pinned.
+    /// Returns the pinned version of the file.
     pub fn file(&self) -> &PinnedFile {
         &self.file
     }
@@ -109,19 +111,19 @@ impl PinnedObject {
         self.footers.as_deref()
     }
 
-    /// The store that it lies in.
+    /// Returns the object store that holds the file.
     pub fn store(&self) -> Arc<dyn ObjectStore> {
         Arc::clone(&self.store)
     }
 
-    /// Bytes of a range.
+    /// Reads a byte range. Fails if the file has changed.
     pub async fn read(&self, range: Range<u64>) -> Result<Bytes, DataError> {
         let bytes = self.fetch(range).await?;
         self.look_again().await?;
         Ok(bytes)
     }
 
-    /// Bytes of a range, one piece after the other.
+    /// Streams a byte range in chunks of [`READ_CHUNK_BYTES`].
     pub fn pieces(self, range: Range<u64>) -> BoxStream<'static, Result<Bytes, DataError>> {
         stream::try_unfold((self, range), |(object, range)| async move {
             if range.is_empty() {
@@ -134,7 +136,7 @@ impl PinnedObject {
         .boxed()
     }
 
-    /// Bytes of several ranges; near ones of a remote file are fetched together.
+    /// Reads several byte ranges. For a remote file, nearby ranges are coalesced into one request.
     pub async fn read_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, DataError> {
         let found = match self.opened().await? {
             Some(file) => self.read_all(file, ranges.to_vec()).await?,
@@ -144,7 +146,7 @@ impl PinnedObject {
         Ok(found)
     }
 
-    /// The pinned file, where it is one of this machine.
+    /// Opens the file and checks its version if it is local. Returns `None` for a remote file.
     async fn opened(&self) -> Result<Option<File>, DataError> {
         if !self.local {
             return Ok(None);
@@ -157,7 +159,8 @@ impl PinnedObject {
         })
     }
 
-    /// Ranges of an open file and nothing between them, at one go: to wake a thread costs as much as to read a small column.
+    /// Reads ranges of a local file without coalescing them. All are read in one blocking task, because waking a thread
+    /// costs as much as reading a small column.
     async fn read_all(&self, file: File, ranges: Vec<Range<u64>>) -> Result<Vec<Bytes>, DataError> {
         if ranges.iter().any(|range| range.end > self.file.size) {
             return Err(self.changed());
@@ -188,6 +191,7 @@ impl PinnedObject {
         }
     }
 
+    /// Checks that a local file still has its pinned version. It is called after each read.
     async fn look_again(&self) -> Result<(), DataError> {
         if !self.local {
             return Ok(());
@@ -198,9 +202,10 @@ impl PinnedObject {
     }
 
     fn conditions(&self) -> GetOptions {
-        // A weak tag never matches (RFC 9110, 13.1.1); it is compared with the answer's.
+        // A weak ETag never satisfies `If-Match` (RFC 9110, 13.1.1), so it is only compared with the ETag of the
+        // response.
         let if_match = self.file.etag.clone().filter(|tag| !tag.starts_with("W/"));
-        // Stores without tags still refuse what is newer.
+        // Without a strong ETag, `If-Unmodified-Since` still rejects a newer file.
         let if_unmodified_since = match if_match {
             Some(_) => None,
             None => Some(chrono::DateTime::from_timestamp_nanos(self.file.modified_ns)),
@@ -221,7 +226,7 @@ impl PinnedObject {
         match source {
             object_store::Error::Precondition { .. } => self.changed(),
             object_store::Error::NotFound { .. } => {
-                DataError::InputChanged { file: format!("{} is not there any more, or not on this machine", self.file.location) }
+                DataError::InputChanged { file: format!("{} no longer exists, or is not available on this machine", self.file.location) }
             }
             other => DataError::store("read", &self.file.location, other),
         }

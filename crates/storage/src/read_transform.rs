@@ -11,29 +11,29 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sheaf_job::CsvOptions;
 
-/// How a file's bytes become text.
+/// The conversions that are applied to a file's bytes when it is read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Packing {
-    /// What packed it.
+    /// The compression format, if the file is compressed.
     pub compression: Option<Compression>,
-    /// How its bytes are letters, by the name in the WHATWG's Encoding Standard; absent: UTF-8.
+    /// The character encoding, by its name in the WHATWG Encoding Standard. `None` means UTF-8.
     pub encoding: Option<String>,
-    /// Lines before the header.
+    /// The number of lines to skip before the header.
     pub skip: u32,
-    /// What became of a Parquet file since it was written; then nothing else is said.
+    /// The deleted rows and renamed columns of a Parquet file. If this is set, the other fields are unused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewritten: Option<Rewritten>,
-    /// Its columns in the order of the table's first file, where they stand otherwise.
+    /// The alignment of the file's columns to the table's, if they differ.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<Order>,
 }
 
-/// What packs files of text.
+/// A compression format of text files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Compression {
-    /// gzip, of one or several members.
+    /// gzip, with one or several members.
     Gzip,
     /// Zstandard.
     Zstd,
@@ -51,7 +51,7 @@ impl Compression {
         (Compression::Xz, "xz", b"\xfd7zXZ\0"),
     ];
 
-    /// By a file's first bytes.
+    /// Detects the compression from a file's magic bytes.
     pub fn of(first: &[u8]) -> Option<Self> {
         Self::ALL.iter().find(|(_, _, magic)| first.starts_with(magic)).map(|(packed, _, _)| *packed)
     }
@@ -61,8 +61,8 @@ impl Compression {
     }
 }
 
-/// As it stands in the path of a pinned file: `gzip+windows-1252+0`, and in hexadecimal what became of it, or behind an `o` the order
-/// of its columns.
+/// Formats the decoding for the path of a pinned file, as in `gzip+windows-1252+0`. A Parquet rewrite is appended after
+/// `+`, or a column alignment after `+o`, as hex-encoded JSON.
 impl fmt::Display for Packing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let compression = self.compression.map_or("plain", Compression::name);
@@ -102,7 +102,7 @@ fn from_json<T: DeserializeOwned>(hex: &str) -> Result<T, ()> {
     serde_json::from_str(&from_hex(hex).ok_or(())?).map_err(|_| ())
 }
 
-/// Where the columns of the table stand in a file, and how its fields stand.
+/// The position of each of the table's columns in one file, and the dialect of that file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Order {
@@ -110,21 +110,23 @@ pub struct Order {
     pub places: Vec<usize>,
     /// The delimiter and the quote character of the file.
     pub csv: CsvOptions,
-    /// Columns that the file does not have; their places are those behind its own.
+    /// The columns that the file lacks. Their indexes follow those of the file's own columns.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<String>,
 }
 
-// Options hold no floats.
+// `CsvOptions` contains no floats, so equality is total.
 impl Eq for Order {}
 
 impl Order {
-    /// Of a file with other names than the first one; `None` where they are no others, or not the same.
+    /// Returns the alignment of a file that has the same columns as the first file, in another order. Otherwise returns
+    /// `None`.
     pub fn of(first: &[String], own: &[String], options: &CsvOptions) -> Option<Self> {
         Self::within(first, own, options).filter(|order| order.absent.is_empty())
     }
 
-    /// Of a file with some of the table's columns; `None` where it has them all in their order, or others.
+    /// Returns the alignment of a file that has a subset of the table's columns. Returns `None` if it needs none, has
+    /// other columns, or uses a dialect that cannot be rewritten.
     pub fn within(all: &[String], own: &[String], options: &CsvOptions) -> Option<Self> {
         let is_plain = options.escape.is_none() && options.comment.is_none() && options.header;
         let (in_table, in_file): (HashSet<&String>, HashSet<&String>) = (all.iter().collect(), own.iter().collect());
@@ -139,22 +141,23 @@ impl Order {
     }
 }
 
-/// How a file differs from its rows in the table. By default only its types do, which the reader of Parquet files decides.
+/// The changes to apply to a Parquet file to get its rows in the table. The default applies only the type conversions
+/// of the Parquet reader.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rewritten {
     /// URL of the table.
     pub table: String,
-    /// Names of columns by those in the file, where they differ.
+    /// Maps column names in the file to logical names, where they differ.
     pub names: BTreeMap<String, String>,
-    /// The deletion vector as the log describes it.
+    /// The deletion vector descriptor from the log, as JSON.
     pub deleted: Option<String>,
     /// Columns of the file that are left out, because the table has another column of the same name.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub hidden: BTreeSet<String>,
 }
 
-/// A text that was written as two digits a byte.
+/// Decodes a UTF-8 string from hexadecimal.
 pub fn from_hex(hex: &str) -> Option<String> {
     if !hex.len().is_multiple_of(2) || !hex.is_ascii() {
         return None;

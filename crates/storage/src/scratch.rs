@@ -1,6 +1,8 @@
-//! Folders for what a process keeps on disk only while it lives. Each holds a file that its process keeps locked: the system
-//! lets go of the lock however the process ends, so whoever makes a folder like it next knows the dead ones, and removes
-//! them. It never touches a folder without such a file, or one of another user.
+//! Scratch directories: temporary directories that are cleaned up even if their process is killed.
+//!
+//! Each directory holds an owner file that its process keeps locked. The operating system releases the lock however the
+//! process ends. The next process that creates a directory with the same prefix removes those whose owner file is
+//! unlocked. It never touches a directory without an owner file, or one that belongs to another user.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions, TryLockError};
@@ -10,30 +12,35 @@ use std::path::{Path, PathBuf};
 
 use tracing::{debug, info, warn};
 
-/// The file that is locked for as long as the folder is somebody's.
+/// The name of the file that stays locked while the directory is in use.
 const OWNER: &str = "owner";
-/// Its name until it is locked: nobody takes a folder for dead that is only being made.
+/// The name of the owner file until it is locked, so that a directory that is still being created is not mistaken for a
+/// stale one.
 const UNLOCKED: &str = "owner.new";
 
-/// The system's folder for larger temporary files (file-hierarchy(7)).
+/// The standard directory for large temporary files (see file-hierarchy(7)).
 const LARGER: &str = "/var/tmp";
 
-/// A folder of this process alone; removed when dropped, or by the next process that makes one like it.
+/// A temporary directory that is private to this process. It is removed when dropped or, after a crash, by the next
+/// process that uses the same prefix.
 #[derive(Debug)]
 pub struct Scratch {
     path: PathBuf,
-    /// Absent where files cannot be locked: then nobody removes the folder of a killed process.
+    /// The locked owner file. It is `None` if the file system has no locks; the directory of a killed process is then
+    /// never removed.
     _owner: Option<File>,
-    /// The folder itself, locked: the system's cleaning of temporary files passes by (tmpfiles.d(5)).
+    /// A lock on the directory itself, which makes systemd-tmpfiles skip it (see tmpfiles.d(5)).
     _kept: Option<File>,
 }
 
 impl Scratch {
-    /// Makes a folder below `parent`, or below the system's folder for temporary files, and removes those that killed
-    /// processes left there under the same prefix. No two uses may share a prefix, or the beginning of one.
+    /// Creates a directory in `parent`, or in the system's temporary directory, and removes stale ones with the same
+    /// prefix.
+    ///
+    /// Each use needs its own prefix, and no prefix may be the beginning of another.
     pub fn new(parent: Option<&Path>, prefix: &str) -> io::Result<Self> {
         let parent = parent.map_or_else(temporary, Path::to_owned);
-        // Before the new one is made: a full disk may have room then.
+        // Clean up first, which may free space on a full disk.
         sweep(&parent, prefix);
         let folder = tempfile::Builder::new().prefix(prefix).permissions(Permissions::from_mode(0o700)).tempdir_in(&parent)?;
         let owner = own(folder.path())?;
@@ -41,7 +48,7 @@ impl Scratch {
         Ok(Self { path: folder.keep(), _owner: owner, _kept: kept })
     }
 
-    /// Where it is.
+    /// Returns the path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -51,14 +58,15 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         match remove(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                debug!(%error, folder = %self.path.display(), "a folder is left to be removed by the next process");
+                debug!(%error, folder = %self.path.display(), "failed to remove a scratch directory; the next process will remove it");
             }
             _ => {}
         }
     }
 }
 
-/// What `TMPDIR` says; else a folder on a disk, since what is written here is often what memory had no room for.
+/// Returns `TMPDIR` if it is set. Otherwise prefers a directory on disk to a tmpfs, because scratch files often hold
+/// data that did not fit in memory.
 fn temporary() -> PathBuf {
     match std::env::var_os("TMPDIR") {
         Some(_) => std::env::temp_dir(),
@@ -66,15 +74,15 @@ fn temporary() -> PathBuf {
     }
 }
 
-/// The usual folder, unless it is in memory and the other one does better.
+/// Returns `default`, unless it is on a tmpfs and `fallback` is a writable directory that is not.
 fn on_disk<'p>(usual: &'p Path, other: &'p Path) -> &'p Path {
-    // TMPFS_MAGIC of statfs(2); its type differs between systems.
+    // `TMPFS_MAGIC` from statfs(2). It is a literal because its type differs between systems.
     let in_memory = |folder: &Path| rustix::fs::statfs(folder).is_ok_and(|facts| facts.f_type == 0x0102_1994);
     let better = in_memory(usual) && !in_memory(other) && rustix::fs::access(other, rustix::fs::Access::WRITE_OK).is_ok();
     if better { other } else { usual }
 }
 
-/// Locks the owner's file of a new folder; it gets its name last.
+/// Creates and locks the owner file of a new directory. The file gets its final name only after it is locked.
 fn own(folder: &Path) -> io::Result<Option<File>> {
     let unlocked = folder.join(UNLOCKED);
     let owner = File::create_new(&unlocked)?;
@@ -84,50 +92,50 @@ fn own(folder: &Path) -> io::Result<Option<File>> {
             Ok(Some(owner))
         }
         Err(error) => {
-            debug!(%error, folder = %folder.display(), "files cannot be locked here");
+            debug!(%error, folder = %folder.display(), "the file system does not support file locks");
             Ok(None)
         }
     }
 }
 
-/// Removes what killed processes left. Nothing that goes wrong here is a reason not to start.
+/// Removes the scratch directories of killed processes. Failures are not fatal.
 fn sweep(parent: &Path, prefix: &str) {
-    // Whoever makes a folder here next says what is wrong with the place.
+    // If the parent is unusable, creating the new directory reports the error.
     let Ok(entries) = fs::read_dir(parent) else { return };
     let alike = |name: &OsStr| name.as_encoded_bytes().starts_with(prefix.as_bytes());
     for folder in entries.flatten().filter(|entry| alike(&entry.file_name())).map(|entry| entry.path()) {
-        // Held until the folder is gone: of several processes that look, one removes it.
+        // The lock is held until the directory is gone, so that only one of several processes removes it.
         let Some(_lock) = left(&folder) else { continue };
         match remove(&folder) {
-            Ok(()) => info!(folder = %folder.display(), "removed what a killed process had left"),
-            // Its remover was done between our look and our lock.
+            Ok(()) => info!(folder = %folder.display(), "removed the stale scratch directory of a killed process"),
+            // Another process finished removing it just before this one took the lock.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => warn!(%error, folder = %folder.display(), "what a killed process had left cannot be removed"),
+            Err(error) => warn!(%error, folder = %folder.display(), "failed to remove the stale scratch directory of a killed process"),
         }
     }
 }
 
-/// The lock of a folder of ours whose process has ended; nothing of any other.
+/// Locks and returns the owner file if the directory belongs to this user and its process has ended.
 fn left(folder: &Path) -> Option<File> {
     let (facts, owner) = (fs::symlink_metadata(folder).ok()?, folder.join(OWNER));
     if !facts.is_dir() || facts.uid() != rustix::process::geteuid().as_raw() {
         return None;
     }
-    // Opening anything but a file may wait for ever.
+    // Opening anything but a regular file, such as a FIFO, may block forever.
     fs::symlink_metadata(&owner).ok().filter(fs::Metadata::is_file)?;
-    // For writing: a network file system locks nothing else exclusively.
+    // Open for writing, which a network file system requires for an exclusive lock.
     let owner = File::options().read(true).write(true).open(owner).ok()?;
     match owner.try_lock() {
         Ok(()) => Some(owner),
         Err(TryLockError::WouldBlock) => None,
         Err(TryLockError::Error(error)) => {
-            debug!(%error, folder = %folder.display(), "nobody can tell whether the folder is in use");
+            debug!(%error, folder = %folder.display(), "cannot determine whether the scratch directory is in use");
             None
         }
     }
 }
 
-/// Removes a folder, the owner's file last: if it ends half-way, the rest is still known for what it is.
+/// Removes a directory, deleting the owner file last, so that an interrupted removal is finished by the next process.
 fn remove(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
@@ -150,7 +158,7 @@ mod tests {
 
     const PREFIX: &str = "sheaf-test-";
 
-    /// tmpfiles.d(5): a cleaner passes by a directory on which it cannot take a lock.
+    /// systemd-tmpfiles skips a directory that it cannot lock (see tmpfiles.d(5)).
     #[test]
     fn the_folder_itself_is_locked() {
         let parent = tempfile::tempdir().unwrap();
@@ -158,7 +166,7 @@ mod tests {
         assert!(File::open(scratch.path()).unwrap().try_lock().is_err());
     }
 
-    /// A scratch folder with something in it.
+    /// Creates a scratch directory with some content.
     fn made(parent: &Path) -> Scratch {
         let scratch = Scratch::new(Some(parent), PREFIX).unwrap();
         fs::create_dir(scratch.path().join("below")).unwrap();
@@ -167,10 +175,10 @@ mod tests {
         scratch
     }
 
-    /// As a killed process leaves it: its lock is gone, its folder is not.
+    /// Creates a directory as a killed process leaves it: the lock is released, but the directory still exists.
     fn killed(parent: &Path) -> PathBuf {
         let mut scratch = made(parent);
-        // What is dropped is nobody's folder.
+        // Redirect the drop to a path that does not exist, so that it only releases the locks.
         let path = std::mem::replace(&mut scratch.path, parent.join("none"));
         assert!(path.join(OWNER).exists());
         path
@@ -214,11 +222,11 @@ mod tests {
         let at = |name: &str| parent.path().join(name);
         symlink(&target, at("sheaf-test-link")).unwrap();
         fs::write(at("sheaf-test-file"), "").unwrap();
-        // Just being made, or not by us.
+        // Directories that are still being created, or that Sheaf did not create.
         fs::create_dir(at("sheaf-test-young")).unwrap();
         fs::write(at("sheaf-test-young").join(UNLOCKED), "").unwrap();
         fs::create_dir_all(at("sheaf-test-odd").join(OWNER)).unwrap();
-        // Another use.
+        // A different prefix.
         fs::create_dir(at("sheaf-other-1")).unwrap();
         fs::write(at("sheaf-other-1").join(OWNER), "").unwrap();
         drop(made(parent.path()));

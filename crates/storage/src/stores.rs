@@ -1,5 +1,7 @@
-//! The object stores of a process. Only what the operator configured resolves: local folders, and prefixes of object stores
-//! with the access to them. Nothing else exists, for jobs as for SQL.
+//! Object store registry: resolves locations to `object_store` clients, and provides reads, atomic writes and listings.
+//!
+//! Only the local directories and the bucket prefixes that the operator configured can be resolved. This allow list
+//! applies to jobs and to SQL alike.
 
 mod azure;
 mod dated;
@@ -41,12 +43,15 @@ pub use kinds::Access;
 pub use location::{is_remote, locate, root};
 use metadata_cache::{EncodedFooter, MetadataCache};
 
-/// Bytes of a file that are sent at once, and pieces on their way at the same time.
+/// The part size of a multipart upload.
 const PIECE: usize = 8 << 20;
+/// The number of parts of one upload that are in flight at the same time.
 const PIECES: usize = 4;
 
-/// How long a writer waits whom the store refused for another one's sake: first, and at most.
+/// The initial backoff after a conditional write conflicts with another writer. It doubles until it exceeds
+/// [`MAX_CONFLICT_BACKOFF`].
 const CONFLICT_PAUSE: Duration = Duration::from_millis(50);
+/// The backoff beyond which a conflicting write is no longer retried.
 const LONGEST_CONFLICT: Duration = Duration::from_secs(3);
 
 /// The size of the cache of encoded Parquet footers: about 5,000 files of 30 columns and one row group.
@@ -54,65 +59,66 @@ const FOOTER_CACHE_BYTES: usize = 32 << 20;
 /// The size of the cache of table summaries, which only processes that plan queries fill.
 const SUMMARY_CACHE_BYTES: usize = 64 << 20;
 
-/// The result of listing a folder.
+/// The result of listing a directory.
 #[derive(Debug, Default)]
 pub struct FolderListing {
     /// The canonical locations of the files, in byte order.
     pub files: Vec<String>,
-    /// Symlinks that lead out of the allowed folders, each with whether it leads to a folder.
+    /// Symlinks that point outside the allowed directories, each with whether it points to a directory.
     pub leaving: Vec<(String, bool)>,
-    /// The metadata of the files by location. It is empty for a local folder.
+    /// The metadata of the files by location. It is empty for a local directory.
     pub objects: HashMap<String, ObjectMeta>,
 }
 
-/// Which locations a process may read and write.
+/// The locations that a process may read and write.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StoreOptions {
-    /// Local folders; symlinks that lead out of them are refused.
+    /// The allowed local directories. Symlinks that point outside them are rejected.
     pub local_roots: Vec<PathBuf>,
-    /// Prefixes of object stores with the access to them.
+    /// The allowed object store prefixes, with their connection settings.
     pub remotes: Vec<Remote>,
-    /// How this process is made to allow more, for people whose location is refused; may be empty.
+    /// Instructions for allowing more locations, which are added to the error for a rejected one. It may be empty.
     pub remedy: String,
 }
 
-/// A prefix of an object store, as `s3://bucket/path`, and the access to it. Serialising it writes secrets: keep such a file
-/// private.
+/// An object store prefix, such as `s3://bucket/path`, and its connection settings. The serialized form contains
+/// secrets, so a file that holds it must be private.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remote {
-    /// `SCHEME://PLACE` or `SCHEME://PLACE/PATH`.
+    /// `SCHEME://BUCKET` or `SCHEME://BUCKET/PATH`.
     pub prefix: String,
-    /// Settings of the access; none: what is there for everybody.
+    /// The connection settings and credentials. If they are empty, access is anonymous.
     #[serde(flatten)]
     pub access: Access,
 }
 
 impl Remote {
-    /// A prefix whose access stands in the environment of the process, as the tools of its cloud read it.
+    /// Returns the configuration of a prefix whose credentials come from the environment, as for the cloud provider's
+    /// own tools. Web servers are accessed anonymously.
     pub fn of_environment(prefix: &str) -> Self {
         let is_web = location::parse(prefix).is_ok_and(|remote| remote.kind.is_web);
         let access = if is_web { Access::default() } else { Access::of_environment() };
         Self { prefix: prefix.to_owned(), access }
     }
 
-    /// Whether it covers everything that another prefix does.
+    /// Returns whether this prefix contains the prefix `other`.
     pub fn covers(&self, other: &str) -> bool {
         let (Ok(own), Ok(other)) = (location::parse(&self.prefix), location::parse(other)) else { return false };
         own.root == other.root && other.path.prefix_matches(&own.path)
     }
 
-    /// Whether another prefix lies in the same bucket.
+    /// Returns whether the prefix `other` is in the same bucket.
     pub fn is_beside(&self, other: &str) -> bool {
         root(&self.prefix).is_some_and(|own| root(other) == Some(own))
     }
 }
 
-/// The stores of a process; cheap to clone.
+/// The object stores that a process may access. It is cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Stores {
     inner: Arc<Inner>,
-    /// Bytes of pinned input read through this handle and its clones.
+    /// The number of bytes of pinned input that were read through this handle and its clones.
     read: Arc<AtomicU64>,
     /// The workers that read large inputs for schema inference. Only a coordinator has them.
     schema_workers: Option<Arc<dyn SchemaWorkers>>,
@@ -123,7 +129,7 @@ struct Inner {
     roots: Vec<PathBuf>,
     remedy: String,
     local: Arc<dyn ObjectStore>,
-    /// By canonical scheme and place.
+    /// The remote stores, keyed by canonical `SCHEME://BUCKET`.
     remotes: BTreeMap<String, Bucket>,
     footers: Arc<MetadataCache<EncodedFooter>>,
     summaries: MetadataCache<dyn Any + Send + Sync>,
@@ -136,7 +142,7 @@ struct Bucket {
 }
 
 impl Stores {
-    /// Opens the stores. Local roots must exist; two prefixes of one bucket must agree in everything else.
+    /// Opens the stores. Local roots must exist, and all prefixes of one bucket must have the same settings.
     pub fn new(options: StoreOptions) -> Result<Self, DataError> {
         let roots = options.local_roots.iter().map(|root| canonical_root(root)).collect::<Result<Vec<_>, _>>()?;
         let mut grouped: BTreeMap<String, (location::Remote, Remote, Vec<Path>)> = BTreeMap::new();
@@ -145,7 +151,7 @@ impl Stores {
             let (root, path) = (found.root.clone(), found.path.clone());
             let group = grouped.entry(root).or_insert_with(|| (found, entry.clone(), Vec::new()));
             if group.1.access != entry.access {
-                return Err(option_error(&entry.prefix, "another prefix of this bucket has other settings"));
+                return Err(option_error(&entry.prefix, "another prefix of this bucket has different settings; all prefixes of a bucket must use the same ones"));
             }
             group.2.push(path);
         }
@@ -167,7 +173,7 @@ impl Stores {
         })
     }
 
-    /// The same stores with a meter of their own.
+    /// Returns a handle to the same stores with its own counter of bytes read.
     pub fn metered(&self) -> Self {
         Self { read: Arc::default(), ..self.clone() }
     }
@@ -183,12 +189,13 @@ impl Stores {
         self.schema_workers.clone()
     }
 
-    /// Bytes of pinned input read through this handle and its clones since this was last asked.
+    /// Returns the number of bytes of pinned input that were read through this handle and its clones, and resets the
+    /// counter.
     pub fn take_bytes_read(&self) -> u64 {
         self.read.swap(0, Ordering::Relaxed)
     }
 
-    /// Where reads of pinned input are counted.
+    /// Returns the counter of bytes of pinned input that were read.
     pub fn meter(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.read)
     }
@@ -205,8 +212,10 @@ impl Stores {
         &self.inner.summaries
     }
 
-    /// Store and path of a location: an absolute path, a `file://` URL or the URL of an object store. Symlinks of a local
-    /// path are followed first; what lies outside the configured folders and prefixes is refused.
+    /// Returns the store and the path for a location: an absolute path, a `file://` URL or an object store URL.
+    ///
+    /// Symlinks in a local path are resolved first. A location outside the configured directories and prefixes is
+    /// rejected.
     pub fn resolve(&self, location: &str) -> Result<(Arc<dyn ObjectStore>, Path), DataError> {
         if is_remote(location) {
             plain_text(location)?;
@@ -217,8 +226,8 @@ impl Stores {
         Ok((Arc::clone(&self.inner.local), path))
     }
 
-    /// What a location means on this machine, symlinks followed as far as it exists: a place inside the configured
-    /// folders. Object stores have none.
+    /// Resolves a location to a canonical local path inside the allowed directories. The path does not have to exist.
+    /// An object store URL is an error.
     pub fn folder(&self, location: &str) -> Result<PathBuf, DataError> {
         plain_text(location)?;
         match location.split_once("://") {
@@ -227,10 +236,10 @@ impl Stores {
                 let path = Path::from_url_path(rest).map_err(|e| DataError::denied(location, e.to_string()))?;
                 match rest.starts_with('/') {
                     true => self.confined(location, &FsPath::new("/").join(path.as_ref())),
-                    false => Err(DataError::denied(location, "a file URL must not name a host")),
+                    false => Err(DataError::denied(location, "a file URL must not include a host")),
                 }
             }
-            Some(_) => Err(DataError::denied(location, "not a folder of this machine")),
+            Some(_) => Err(DataError::denied(location, "not a local path")),
         }
     }
 
@@ -251,26 +260,27 @@ impl Stores {
         match found.filter(|bucket| bucket.prefixes.iter().any(|prefix| remote.path.prefix_matches(prefix))) {
             Some(bucket) => Ok((Arc::clone(&bucket.store), remote.path)),
             None => {
-                let reason = "no configured prefix covers this bucket and path";
+                let reason = "no configured object store prefix covers this bucket and path";
                 Err(DataError::not_allowed(location, reason, &self.inner.remedy))
             }
         }
     }
 
-    /// Refuses places that are only read, whoever asks.
+    /// Rejects locations that are always read-only, which are those on web servers.
     pub fn check_written(&self, location: &str) -> Result<(), DataError> {
         match is_remote(location) && location::parse(location).is_ok_and(|remote| remote.kind.is_web) {
-            true => Err(DataError::denied(location, "a web server is only read")),
+            true => Err(DataError::denied(location, "HTTP and HTTPS locations are read-only")),
             false => Ok(()),
         }
     }
 
-    /// How this process is made to allow more; empty if nobody said.
+    /// Returns the instructions for allowing more locations, which may be empty.
     pub fn remedy(&self) -> &str {
         &self.inner.remedy
     }
 
-    /// The canonical form of a location, which resolves to the same object: an absolute path or the URL of an object store.
+    /// Returns the canonical form of a location: an absolute path or an object store URL that resolves to the same
+    /// object.
     pub fn canonical(&self, location: &str) -> Result<String, DataError> {
         let (_, path) = self.resolve(location)?;
         Ok(locate(location, &path))
@@ -284,14 +294,14 @@ impl Stores {
         }
     }
 
-    /// The whole object.
+    /// Reads a whole object.
     pub async fn get(&self, location: &str) -> Result<Bytes, DataError> {
         let (store, path) = self.resolve(location)?;
         let read = async { store.get(&path).await?.bytes().await };
         read.await.map_err(|e| DataError::store("read", location, e))
     }
 
-    /// Bytes of an object in a range, as far as there are any, and the size of all of it.
+    /// Reads the part of a byte range that exists, and returns it with the size of the whole object.
     pub async fn get_range(&self, location: &str, range: Range<u64>) -> Result<(Bytes, u64), DataError> {
         let (store, path) = self.resolve(location)?;
         let read = async {
@@ -303,7 +313,7 @@ impl Stores {
         read.await.map_err(|e| DataError::store("read", location, e))
     }
 
-    /// Size of the object in bytes; `None` where there is none.
+    /// Returns the size of an object in bytes, or `None` if it does not exist.
     pub async fn size(&self, location: &str) -> Result<Option<u64>, DataError> {
         let (store, path) = self.resolve(location)?;
         match store.head(&path).await {
@@ -313,7 +323,7 @@ impl Stores {
         }
     }
 
-    /// Writes the object unless one is there; says whether it wrote. Readers see all of it or nothing.
+    /// Atomically creates an object unless it exists, and returns whether it was created.
     pub async fn put_if_absent(&self, location: &str, bytes: Bytes) -> Result<bool, DataError> {
         let (store, path) = self.resolve(location)?;
         let mut pause = CONFLICT_PAUSE;
@@ -323,7 +333,8 @@ impl Stores {
                 Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {}
                 Err(e) => return Err(DataError::store("write", location, e)),
             }
-            // Stores also refuse who writes while another one does, and that one may not succeed.
+            // A store also reports a conflict while another write is in progress, and that write may still fail. Retry
+            // until the object exists.
             if !is_remote(location) || pause > LONGEST_CONFLICT || self.size(location).await?.is_some() {
                 return Ok(false);
             }
@@ -332,20 +343,19 @@ impl Stores {
         }
     }
 
-    /// Makes sure that the store which holds `folder` creates an object only once, as publishing and much else rests on. It
-    /// leaves a small object there.
+    /// Checks that the store of `folder` supports conditional writes, which publishing a model and other commits rely
+    /// on. It leaves a small probe object there.
     pub async fn check_conditions(&self, folder: &str) -> Result<(), DataError> {
         let probe = format!("{}/created-once", folder.trim_end_matches('/'));
         let text = Bytes::from_static(b"Whoever creates this object again is refused.\n");
         if is_remote(folder) && self.put_if_absent(&probe, text.clone()).await? && self.put_if_absent(&probe, text).await? {
-            let message = "this store lets an object be created twice (it ignores If-None-Match), so that two jobs could publish one \
-                           version; name a store that refuses the second, or a newer version of its server";
+            let message = "this object store does not support conditional writes (it ignores If-None-Match), so two jobs could publish the same model version; use a store that supports them, or upgrade its server";
             return Err(option_error(folder, message));
         }
         Ok(())
     }
 
-    /// Writes the object, replacing one that is there. Readers see the old one or the new one.
+    /// Atomically writes an object, replacing any existing one.
     pub async fn put_atomic(&self, location: &str, bytes: Bytes) -> Result<(), DataError> {
         let (store, path) = self.resolve(location)?;
         store
@@ -355,14 +365,14 @@ impl Stores {
         Ok(())
     }
 
-    /// Writes a file of this machine as an object, replacing one that is there.
+    /// Uploads a local file as an object, replacing any existing one.
     pub async fn put_file(&self, location: &str, file: &FsPath) -> Result<(), DataError> {
         let from = tokio::fs::File::open(file).await.map_err(|source| DataError::Spill { action: "read rows", source })?;
         self.put_pieces(location, from).await
     }
 
-    /// Writes an object whose name says what is in it, unless it is there. A large one is sent in pieces, each tried again by
-    /// itself.
+    /// Writes a content-addressed object unless it exists. A large remote object uses a multipart upload, whose parts
+    /// are retried individually.
     pub async fn put_content(&self, location: &str, bytes: Bytes) -> Result<(), DataError> {
         if !is_remote(location) || bytes.len() <= PIECE {
             self.put_if_absent(location, bytes).await?;
@@ -390,11 +400,12 @@ impl Stores {
         }
         .await;
         if let Err(error) = sent {
-            // What came to an object store would stay there, unseen and paid for. On this machine it goes with its folder.
+            // Abort the upload, because its parts would stay in the object store, invisible but billed. A local staging
+            // file is removed with its directory.
             if let Err(left) = upload.abort().await
                 && is_remote(location)
             {
-                tracing::warn!(location, error = %left, "pieces of an upload that broke off are left in the store");
+                tracing::warn!(location, error = %left, "failed to abort a multipart upload; its parts remain in the object store");
             }
             return Err(error);
         }
@@ -402,17 +413,17 @@ impl Stores {
         Ok(())
     }
 
-    /// Copies an object within its store, replacing one that is there.
+    /// Copies an object within its store, replacing any existing one.
     pub async fn copy(&self, from: &str, to: &str) -> Result<(), DataError> {
         let ((store, source), (_, target)) = (self.resolve(from)?, self.resolve(to)?);
         if root(from) != root(to) {
-            return Err(DataError::internal(to, format!("{from} lies in another store")));
+            return Err(DataError::internal(to, format!("cannot copy from {from}, which is in a different object store")));
         }
         let options = CopyOptions { mode: CopyMode::Overwrite, ..CopyOptions::default() };
         store.copy_opts(&source, &target, options).await.map_err(|e| DataError::store("write", to, e))
     }
 
-    /// Brings an object into a file of this machine, of which others see all or nothing.
+    /// Downloads an object to a local file, which appears atomically.
     pub async fn get_file(&self, location: &str, file: &FsPath) -> Result<(), DataError> {
         let (store, path) = self.resolve(location)?;
         let failed = |e| DataError::store("read", location, e);
@@ -429,18 +440,18 @@ impl Stores {
         tokio::fs::rename(&part, file).await.map_err(spilled)
     }
 
-    /// Canonical locations of all objects below a folder, in byte order; empty where there is no such folder.
+    /// Returns the canonical locations of all objects under a directory, in byte order. A missing directory is empty.
     pub async fn list(&self, folder: &str) -> Result<Vec<String>, DataError> {
         Ok(self.list_objects(folder).await?.into_iter().map(|(location, _)| location).collect())
     }
 
-    /// Returns the locations of [`Stores::list`] with their metadata.
+    /// Returns the locations of [`StoreRegistry::list`] with their metadata.
     async fn list_objects(&self, folder: &str) -> Result<Vec<(String, ObjectMeta)>, DataError> {
         let (store, path) = self.resolve(folder)?;
         let metas: Vec<_> = store.list(Some(&path)).try_collect().await.map_err(|e| DataError::store("list", folder, e))?;
         let mut found: Vec<_> = metas.into_iter().map(|meta| (locate(folder, &meta.location), meta)).collect();
         found.sort_by(|(a, a_meta), (b, b_meta)| (a, a_meta.size).cmp(&(b, b_meta.size)));
-        // Hadoop leaves an empty object in the place of a folder.
+        // Hadoop writes an empty object as a directory marker.
         let is_folder = |at: usize| {
             let (name, meta) = &found[at];
             let below = format!("{name}/");
@@ -454,8 +465,9 @@ impl Stores {
         let folders: Vec<bool> = (0..found.len()).map(is_folder).collect();
         let mut files = Vec::new();
         for ((name, meta), is_folder) in found.into_iter().zip(folders) {
-            // The name of such an object ends with a slash, which is not listed: there is no object without it. Notes of tools,
-            // such as `_SUCCESS`, are as empty, and one stands in each folder.
+            // The key of a marker ends with a slash, which the listing strips, so a HEAD request for the listed name
+            // finds nothing. Files such as `_SUCCESS` are also empty, but occur in every directory and are not worth a
+            // request.
             let may_be =
                 !is_folder && meta.size == 0 && is_remote(&name) && !name.rsplit('/').next().is_some_and(|n| n.starts_with('_'));
             let is_marker = is_folder || may_be && self.size(&name).await?.is_none();
@@ -464,7 +476,8 @@ impl Stores {
         Ok(files)
     }
 
-    /// Lists the files of a table's folder. The caller decides whether symlinks that leave the allowed folders matter.
+    /// Lists the files of a table's directory. The caller decides whether symlinks that point outside the allowed
+    /// directories matter.
     pub async fn list_with_leaving(&self, folder: &str) -> Result<FolderListing, DataError> {
         let Some(walked) = self.walk(folder).await? else {
             let objects = self.list_objects(folder).await?;
@@ -477,7 +490,7 @@ impl Stores {
         Ok(FolderListing { files, leaving: leaving.collect(), objects: HashMap::new() })
     }
 
-    /// What lies below a folder of this machine; nothing for other stores.
+    /// Lists a local directory recursively. Returns `None` for a remote location.
     async fn walk(&self, folder: &str) -> Result<Option<confine::Walked>, DataError> {
         let (_, path) = self.resolve(folder)?;
         if is_remote(folder) {
@@ -489,7 +502,7 @@ impl Stores {
         walked.map(Some).map_err(|e| DataError::store("list", folder, e))
     }
 
-    /// Removes the object; one that is not there is as good as removed.
+    /// Deletes an object. A missing object is not an error.
     pub async fn delete(&self, location: &str) -> Result<(), DataError> {
         let (store, path) = self.resolve(location)?;
         match store.delete(&path).await {
@@ -498,8 +511,8 @@ impl Stores {
         }
     }
 
-    /// Removes all objects below a folder, and what is left of those that somebody was killed while writing; says how
-    /// many objects there were. Nobody may be writing there.
+    /// Deletes all objects under a directory, and the staging files of interrupted writes. Returns the number of
+    /// objects. There must be no concurrent writers.
     pub async fn delete_folder(&self, folder: &str) -> Result<usize, DataError> {
         for file in self.walk(folder).await?.into_iter().flat_map(|walked| walked.unfinished) {
             match tokio::fs::remove_file(&file).await {
@@ -518,18 +531,19 @@ impl Stores {
     }
 }
 
-/// Refuses characters that make a location read as another one.
+/// Rejects control characters and percent-escapes that could make a location resolve to a different one.
 fn plain_text(location: &str) -> Result<(), DataError> {
     if location.chars().any(char::is_control) {
         return Err(DataError::denied(location.escape_default().to_string(), "control characters are not allowed"));
     }
-    // Folders of partitions hold escaped separators: a value with a `/` in it. Whoever resolves them once more must stay where he is.
+    // A partition directory may contain an escaped `/` as part of its value. That is allowed only if unescaping it
+    // cannot cause path traversal.
     let lower = location.to_ascii_lowercase();
     let resolved = lower.replace("%2f", "/").replace("%5c", "/");
     let leads_up =
         resolved != lower && (lower.starts_with("file://") || resolved.split('/').any(|name| matches!(name, "." | "..")));
     match leads_up || ["%2e", "%00"].iter().any(|escape| lower.contains(escape)) {
-        true => Err(DataError::denied(location, "escaped separators and dots are not allowed")),
+        true => Err(DataError::denied(location, "percent-encoded path separators and dots are not allowed")),
         false => Ok(()),
     }
 }
@@ -538,7 +552,7 @@ fn canonical_root(root: &FsPath) -> Result<PathBuf, DataError> {
     let found = std::fs::canonicalize(root).map_err(|e| option_error(&root.display().to_string(), &e.to_string()))?;
     match found.is_dir() {
         true => Ok(found),
-        false => Err(option_error(&root.display().to_string(), "not a folder")),
+        false => Err(option_error(&root.display().to_string(), "not a directory")),
     }
 }
 

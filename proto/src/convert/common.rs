@@ -5,9 +5,9 @@ use sheaf_cluster::id::{Generation, JobId, Stage, Term, Token};
 
 use crate::v1;
 
-/// A message lacked a field that it must have.
+/// A protobuf message lacks a required field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the message lacks `{0}`")]
+#[error("the message lacks the required field `{0}`")]
 pub struct Missing(pub &'static str);
 
 impl From<Missing> for tonic::Status {
@@ -31,13 +31,14 @@ impl TryFrom<Option<v1::Stage>> for StageOf {
     }
 }
 
-/// A stage read from the wire (a wrapper, since neither side of the conversion is ours here).
+/// A stage decoded from an optional protobuf field. The orphan rule requires this wrapper, because neither `Option` nor
+/// the domain type is defined in this crate.
 pub struct StageOf(pub Stage);
 
-/// A token read from the wire.
+/// A fencing token decoded from an optional protobuf field.
 pub struct TokenOf(pub Token);
 
-/// A block read from the wire.
+/// A reduction tree block decoded from an optional protobuf field.
 pub struct BlockOf(pub Block);
 
 impl From<Token> for v1::Token {

@@ -1,4 +1,4 @@
-//! Conversions between wire and domain, a file per `.proto`.
+//! Conversions between protobuf messages and domain types, with one module per `.proto` file.
 
 mod common;
 

@@ -1,38 +1,42 @@
-//! The fault matrix in its long form, with figures: `cargo run -p sheaf-tests --features tools --bin faults -- row1 --minutes 10`.
-//! Asked for anything but a row it is the program under test itself, so that nothing else need be built.
+//! Runs the long form of the fault-injection scenarios and prints their measurements.
+//!
+//! Example: `cargo run -p sheaf-tests --features tools --bin faults -- row1 --minutes 10`. If the first argument is not
+//! a scenario name, this binary behaves as `sheaf`, so no separate build is needed.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use sheaf_tests::matrix::{Case, Figures, coordinator, exchange, network, prepare, requests, storage, workers};
 
+/// The name, description and function of a scenario.
 type Row = (&'static str, &'static str, fn(&Case) -> Figures);
 
-/// Rows by name. No name may be a command of `sheaf`: this program starts itself as `sheaf jobs …` and the like.
+/// All scenarios. A name must not clash with a `sheaf` subcommand, because this binary runs itself as `sheaf jobs` and
+/// so on.
 const ROWS: &[Row] = &[
-    ("row1", "kill -9 a random of four workers every 2 s, started again after 1 s (--minutes)", workers::killed),
+    ("row1", "kill -9 one of four workers at random every 2 s and restart it after 1 s (--minutes)", workers::killed),
     ("row3", "kill -9 the coordinator in every phase", coordinator::killed_in_every_phase),
-    ("row4", "all workers die, none returns", workers::none_left),
+    ("row4", "all workers die and none is restarted", workers::none_left),
     ("row5", "SIGSTOP a worker for 30 s, then SIGCONT", workers::stopped),
-    ("row8", "a worker cut off, and silent in one direction", network::cut_and_silent),
-    ("row9", "delay of 25 to 75 ms, 5 % and 20 % loss", network::slow_and_lossy),
+    ("row8", "a worker's connection is cut, then partitioned in one direction", network::cut_and_silent),
+    ("row9", "25 to 75 ms of latency with 5% and 20% packet loss", network::slow_and_lossy),
     ("row10", "SIGTERM a worker", workers::asked_to_leave),
-    ("row12", "disk full in a worker's spill folder", storage::spill_without_room),
-    ("row13", "disk full under the coordinator's log", coordinator::log_without_room),
+    ("row12", "the disk of a worker's spill directory is full", storage::spill_without_room),
+    ("row13", "the disk of the coordinator's Raft log is full", coordinator::log_without_room),
     ("row15", "crashes around the upload of a checkpoint", coordinator::around_a_checkpoint),
     ("row17", "a straggler at a tenth of its speed", workers::straggler),
-    ("row18", "the same submit 1,000 times", requests::repeated_submit),
-    ("row19", "a shard that ends its workers", storage::poison),
-    ("growth", "a worker joins in training", workers::joiner),
+    ("row18", "the same job is submitted 1,000 times", requests::repeated_submit),
+    ("row19", "a poison shard that crashes its workers", storage::poison),
+    ("growth", "a worker joins during training", workers::joiner),
     ("owner", "kill -9 the owner of a partition in mid-step", exchange::owner_killed),
     ("unreachable", "a worker that the other workers cannot reach", exchange::peer_unreachable),
     ("many", "six jobs in two namespaces", requests::many_jobs),
-    ("exchange", "kill -9 a worker before and after it has written what others read", prepare::killed_around_exchange),
-    ("prepare-coordinator", "kill -9 the coordinator while rows are prepared", prepare::coordinator_killed_in_prepare),
-    ("prepare-kills", "kill -9 a worker every 10 s while rows are prepared", prepare::killed_while_preparing),
-    ("cancel", "a query that counts for hours is cancelled", prepare::cancelled),
-    ("larger", "a join of four times the memory of workers in control groups", prepare::larger_than_memory),
-    ("numbers", "1, 2, 3 and 5 workers by hand", workers::any_number),
+    ("exchange", "kill -9 a worker before and after it has written shuffle data", prepare::killed_around_exchange),
+    ("prepare-coordinator", "kill -9 the coordinator during the prepare phase", prepare::coordinator_killed_in_prepare),
+    ("prepare-kills", "kill -9 a worker every 10 s during the prepare phase", prepare::killed_while_preparing),
+    ("cancel", "a query that would run for hours is canceled", prepare::cancelled),
+    ("larger", "a join four times larger than the memory of the workers, limited by cgroups", prepare::larger_than_memory),
+    ("numbers", "a standalone cluster with 1, 2, 3 and 5 workers", workers::any_number),
 ];
 
 fn main() -> ExitCode {
@@ -56,7 +60,7 @@ fn list() {
     }
 }
 
-/// The least time of the rows that go on for long; `None` is the short form.
+/// Returns the minimum duration, in minutes, of the scenarios that repeat. Returns `None` for the short form.
 fn minutes(arguments: &[String]) -> Option<f64> {
     if arguments.iter().any(|argument| argument == "--short") {
         return None;
@@ -68,11 +72,11 @@ fn minutes(arguments: &[String]) -> Option<f64> {
 
 fn run((name, what, row): &Row, minutes: Option<f64>) {
     println!("{name}: {what}");
-    let program = std::env::current_exe().expect("this program has a path");
+    let program = std::env::current_exe().expect("the path of the current executable should be available");
     let case = Case { program, long: minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0)) };
     let began = Instant::now();
     for figure in row(&case) {
         println!("  {figure}");
     }
-    println!("  held, {:.0} s", began.elapsed().as_secs_f64());
+    println!("  passed in {:.0} s", began.elapsed().as_secs_f64());
 }

@@ -11,7 +11,7 @@ const USAGE: &str = "usage: fuzz [--target NAME] [--seconds N] [--seed N] [--sav
   --target NAME   the parser to fuzz (default: each in turn)
   --seconds N     how long to fuzz each target (default 60)
   --seed N        the seed of the mutations (default 1)
-  --save FOLDER   store each failing input in FOLDER/NAME; the tests replay those in tests/fuzz
+  --save FOLDER   store each failing input in FOLDER/NAME; the tests replay the inputs in tests/fuzz
   --replay FILE   parse one saved input with --target, and print the outcome";
 
 struct FuzzOptions {
@@ -20,7 +20,7 @@ struct FuzzOptions {
     seed: u64,
     save: Option<PathBuf>,
     replay: Option<PathBuf>,
-    /// The working folder, when the supervisor has started this process.
+    /// The working directory, if this process is a child of the supervisor.
     child: Option<PathBuf>,
 }
 

@@ -1,5 +1,7 @@
-//! Random statements on clusters of every shape, in the long form: `cargo run -p sheaf-tests --features tools --bin queries -- --count 3000`.
-//! Asked for anything but an option it is the program under test itself, so that nothing else need be built.
+//! Long differential test of random SQL queries on clusters of several sizes.
+//!
+//! Example: `cargo run -p sheaf-tests --features tools --bin queries -- --count 3000`. If the first argument is not an
+//! option, this binary behaves as `sheaf`, so no separate build is needed.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -11,18 +13,18 @@ use sheaf_tests::queries::random;
 const USAGE: &str = "usage: queries [--seed N] [--first N] [--count N] [--workers 1,2,3] [--threads 1,2,8] [--memory 64MiB,4GiB]
                [--spread] [--reduce N] [--tables FOLDER] [--save FOLDER] [--program PATH]
 
-  --seed N         where all chance comes from (default 1)
-  --first N        the first statement (default 0); with --count 1 one that went wrong is asked again. Statements from
-                   1000000 on follow patterns: lateral joins, unnest, RANGE frames, structs, deep plans and others
-  --count N        statements (default 300)
+  --seed N         the random seed (default 1)
+  --first N        index of the first statement (default 0); add --count 1 to rerun a failed one. Statements from
+                   1000000 on use templates: lateral joins, unnest, RANGE frames, structs, deep plans and others
+  --count N        number of statements (default 300)
   --workers LIST   numbers of workers (default 1,2,3)
-  --threads LIST   threads of each (default 1,2,8)
-  --memory LIST    memory of each (default 64MiB,4GiB); each is combined with each
-  --spread         ask each statement of one of these clusters only, in turn
-  --reduce N       look for the smallest statement of so many differences of a cluster (default 20)
-  --tables FOLDER  leave the tables of the first statement here
-  --save FOLDER    store each difference here as a regression case (see tests/regressions)
-  --program PATH   another `sheaf` than this build's";
+  --threads LIST   threads per worker (default 1,2,8)
+  --memory LIST    memory per worker (default 64MiB,4GiB); all combinations of the three lists are tested
+  --spread         run each statement on only one of the clusters, round-robin
+  --reduce N       minimize the first N mismatching statements of each cluster (default 20)
+  --tables FOLDER  write the tables of the first statement to FOLDER
+  --save FOLDER    save each mismatch in FOLDER as a regression case (see tests/regressions)
+  --program PATH   the `sheaf` binary to test (default: this build)";
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1).peekable();
@@ -43,7 +45,7 @@ fn main() -> ExitCode {
 }
 
 fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
-    let program = std::env::current_exe().map_err(|e| format!("find this program: {e}"))?;
+    let program = std::env::current_exe().map_err(|e| format!("cannot determine the path of this executable: {e}"))?;
     let mut options =
         Options { program, seed: 1, first: 0, count: 300, shapes: Vec::new(), spread: false, reduced: 20, save_to: None };
     let (mut workers, mut threads) = (vec![1, 2, 3], vec![1, 2, 8]);

@@ -1,5 +1,5 @@
-//! `simulate`: runs the whole-system simulation from the command line: one seed with its trace, or many
-//! in parallel with a table of what happened.
+//! Command line of the deterministic simulation. It runs one seed, optionally with its trace, or many seeds in parallel
+//! with a summary table.
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -11,9 +11,9 @@ const USAGE: &str = "usage: simulate --seed N [--trace] [--mutation NAME]
 
   --seed N          run this seed
   --trace           print every line of its trace
-  --seeds COUNT     run so many seeds, from --first (default 1) on
-  --threads N       on so many threads (default: one for each core)
-  --mutation NAME   break the system on purpose; `list` names the mutations";
+  --seeds COUNT     run COUNT seeds, starting at --first (default 1)
+  --threads N       number of threads (default: one per core)
+  --mutation NAME   inject a deliberate bug; `list` prints the available mutations";
 
 #[derive(Default)]
 struct Arguments {
@@ -50,19 +50,19 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         }
     }
     if arguments.seed.is_some() == arguments.seeds.is_some() {
-        return Err(format!("give either --seed or --seeds\n{USAGE}"));
+        return Err(format!("specify either --seed or --seeds\n{USAGE}"));
     }
     Ok(arguments)
 }
 
 fn number<T: std::str::FromStr>(option: &str, text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| format!("{option}: `{text}` is not a whole number from 0 on"))
+    text.parse().map_err(|_| format!("{option}: `{text}` is not a non-negative integer"))
 }
 
 fn mutation(name: &str) -> Result<Mutation, String> {
     Mutation::named(name).ok_or_else(|| {
         let names: Vec<&str> = Mutation::ALL.into_iter().map(Mutation::name).collect();
-        format!("no mutation `{name}`; there are {}", names.join(", "))
+        format!("unknown mutation `{name}`; expected one of: {}", names.join(", "))
     })
 }
 
@@ -81,7 +81,7 @@ fn simulate(arguments: &Arguments) -> ExitCode {
             let seeds = arguments.seeds.unwrap_or(0);
             let summary = many(arguments.first.unwrap_or(1), seeds, threads, arguments.mutation, false);
             print!("{summary}");
-            println!("  {:<40} {:>14.1}", "time taken, seconds", began.elapsed().as_secs_f64());
+            println!("  {:<40} {:>14.1}", "elapsed seconds", began.elapsed().as_secs_f64());
             summary.failures
         }
     };

@@ -1,16 +1,18 @@
-//! A control group with a limit on memory: what takes more is ended by the kernel. Needs the right to make one.
+//! Memory limits through Linux control groups (cgroups), version 1 or 2.
+//!
+//! The kernel kills a process that exceeds the limit. Creating a cgroup requires root.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A control group; it goes when this is dropped, and its processes must have ended by then.
+/// A cgroup with a memory limit. It is removed when dropped; its processes must have exited by then.
 #[derive(Debug)]
 pub struct Cage {
     folder: PathBuf,
 }
 
 impl Cage {
-    /// A group whose processes take no more than so many bytes together, files that they read included.
+    /// Creates a cgroup whose processes may use at most `bytes` in total, including the page cache.
     pub fn new(bytes: u64) -> Self {
         static NUMBER: AtomicUsize = AtomicUsize::new(0);
         let name = format!("sheaf-{}-{}", std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed));
@@ -19,14 +21,14 @@ impl Cage {
             false => ("/sys/fs/cgroup", "memory.max"),
         };
         let folder = Path::new(root).join(name);
-        let needs = "a control group for memory needs the right to make one (root) and the controller `memory`";
+        let needs = "creating a memory cgroup requires root and the `memory` controller";
         std::fs::create_dir(&folder).unwrap_or_else(|e| panic!("{needs}: {}: {e}", folder.display()));
         let cage = Self { folder };
         std::fs::write(cage.folder.join(limit), bytes.to_string()).unwrap_or_else(|e| panic!("{needs}: {limit}: {e}"));
         cage
     }
 
-    /// The file that a process writes its id into to be held.
+    /// Returns the path of `cgroup.procs`. A process joins the cgroup by writing its ID to this file.
     pub fn procs(&self) -> PathBuf {
         self.folder.join("cgroup.procs")
     }
@@ -34,13 +36,13 @@ impl Cage {
 
 impl Drop for Cage {
     fn drop(&mut self) {
-        // While a process in it has not quite ended, the kernel keeps it.
+        // The kernel does not remove a cgroup until its last process has fully exited.
         for _ in 0..200 {
             if std::fs::remove_dir(&self.folder).is_ok() {
                 return;
             }
             std::thread::sleep(std::time::Duration::from_millis(10));
         }
-        eprintln!("the control group {} is left behind", self.folder.display());
+        eprintln!("failed to remove the cgroup {}", self.folder.display());
     }
 }

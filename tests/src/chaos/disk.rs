@@ -1,25 +1,27 @@
-//! A disk that is full when the test says so: a small tmpfs in a mount namespace of its own, held by a
-//! process that waits. Processes that should see the disk are started inside.
+//! Disk-full fault injection, using a small tmpfs in a private mount namespace.
+//!
+//! A sleeping process keeps the namespace alive. Processes that should see the disk are started inside the namespace.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// What is needed where the disk cannot be made.
+/// The error message for a machine on which the disk cannot be created.
 const NEEDED: &str = "this test needs `unshare` and `nsenter` (util-linux) and the right to mount a tmpfs in a mount \
     namespace of its own: run it as root, or allow unprivileged user namespaces \
     (sysctl kernel.apparmor_restrict_unprivileged_userns=0)";
 
-/// A small file system, visible at its folder to the processes started through [`SmallDisk::command`].
+/// A small file system that is only visible to processes started through [`SmallDisk::command`].
 #[derive(Debug)]
 pub struct SmallDisk {
     folder: PathBuf,
+    /// The process that keeps the mount namespace alive.
     holder: Child,
     as_root: bool,
 }
 
 impl SmallDisk {
-    /// A disk of `size` bytes at `folder`, which is made.
+    /// Mounts a disk of `size` bytes at `folder`, creating the directory if necessary.
     pub fn new(folder: &Path, size: u64) -> Self {
         std::fs::create_dir_all(folder).unwrap();
         let as_root = rustix::process::geteuid().is_root();
@@ -32,14 +34,16 @@ impl SmallDisk {
         let began = Instant::now();
         while !ready.exists() {
             let ended = holder.try_wait().unwrap();
-            assert!(ended.is_none(), "{NEEDED}: it ended with {ended:?}");
-            assert!(began.elapsed() < Duration::from_secs(20), "{NEEDED}: nothing was mounted in 20 s");
+            assert!(ended.is_none(), "{NEEDED}: `unshare` exited with {ended:?}");
+            assert!(began.elapsed() < Duration::from_secs(20), "{NEEDED}: the tmpfs was not mounted within 20 s");
             std::thread::sleep(Duration::from_millis(5));
         }
         Self { folder: folder.to_owned(), holder, as_root }
     }
 
-    /// `program` where the disk is seen, run in `folder`; arguments may be added. No process stands in between.
+    /// Returns a command that runs `program` inside the namespace, with `folder` as its working directory.
+    ///
+    /// `nsenter` replaces itself with the program, so signals to the child reach the program directly.
     pub fn command(&self, program: &Path, folder: &Path) -> Command {
         let mut command = Command::new("nsenter");
         command.arg("--target").arg(self.holder.id().to_string()).arg("--mount");
@@ -48,34 +52,35 @@ impl SmallDisk {
         command
     }
 
-    /// Fills what is free with a file, to the last byte.
+    /// Fills all free space with one file.
     pub fn fill(&self) {
-        // `dd` fails when the disk is full, which is what is wanted; that it is full is looked at.
+        // `cat` is expected to fail once the disk is full, so `df` checks the result instead.
         self.shell("cat /dev/zero > \"$0/filler\" 2>/dev/null; test \"$(df --output=avail \"$0\" | tail -n 1 | tr -d ' ')\" = 0");
     }
 
-    /// Makes room again.
+    /// Frees the space that [`Self::fill`] used.
     pub fn free(&self) {
         self.shell("rm -f \"$0/filler\"");
     }
 
-    /// Files on the disk, as the processes inside see them.
+    /// Lists the files on the disk.
     pub fn files(&self) -> Vec<String> {
         let listing = self.shell("find \"$0\" -type f");
         listing.lines().map(str::to_owned).collect()
     }
 
+    /// Runs a shell script inside the namespace, with the mount point as `$0`, and returns its output.
     fn shell(&self, script: &str) -> String {
         let mut command = self.command(Path::new("sh"), Path::new("/"));
         let output = command.args(["-c", script]).arg(&self.folder).output().unwrap();
-        assert!(output.status.success(), "`{script}` on the small disk: {output:?}");
+        assert!(output.status.success(), "`{script}` failed on the small disk: {output:?}");
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // The namespace and its disk go with the last process inside.
+        // The namespace and its tmpfs disappear when the last process in it exits.
         let _ = self.holder.kill();
         let _ = self.holder.wait();
     }
@@ -104,7 +109,7 @@ mod tests {
         assert!(!write("b"));
         disk.free();
         assert!(write("c"));
-        assert!(std::fs::read_dir(&place).unwrap().next().is_none(), "nobody else sees it");
+        assert!(std::fs::read_dir(&place).unwrap().next().is_none(), "the files should be invisible outside the namespace");
         assert!(disk.files().iter().any(|name| name.ends_with("/a")));
     }
 }

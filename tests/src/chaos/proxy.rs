@@ -1,5 +1,8 @@
-//! A bad network: a TCP proxy between two processes that delays, loses, cuts, and swallows one direction.
-//! What TCP makes of a lost packet is a pause in which everything behind it waits; so that is what happens here.
+//! Network fault injection: a TCP proxy that adds latency, simulates packet loss, cuts connections and blocks one
+//! direction.
+//!
+//! An application sees a lost TCP packet as a pause that also delays all later data, so the proxy simulates loss as
+//! such a pause.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -11,33 +14,33 @@ use std::time::{Duration, Instant};
 
 use super::Dice;
 
-/// Pause that TCP makes before it sends a lost packet again.
+/// The delay before TCP retransmits a lost packet.
 const RETRANSMISSION: Duration = Duration::from_millis(200);
 
-/// How often a thread looks up from what it waits for.
+/// The interval at which a waiting thread checks for shutdown and for changed conditions.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// What the network does to what passes.
+/// The network conditions that a [`FaultProxy`] simulates. The default is a healthy network.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Network {
-    /// Every byte takes so long.
+    /// The minimum one-way latency.
     pub delay: Duration,
-    /// And up to so much longer.
+    /// The maximum random latency that is added to `delay`.
     pub jitter: Duration,
-    /// So many bytes pass in a second, each way; 0: as many as come.
+    /// The bandwidth in each direction. 0 means unlimited.
     pub bytes_a_second: u32,
-    /// Share of reads that are sent a second time after a pause.
+    /// The fraction of reads that are delayed as if they had been lost and retransmitted.
     pub loss: f64,
-    /// Nothing passes from who dialled to who listens, though the connection stands.
+    /// Holds back all data from the client to the server, while the connection stays open.
     pub mute_up: bool,
-    /// Nothing passes back.
+    /// Holds back all data from the server to the client.
     pub mute_down: bool,
 }
 
-/// A listening proxy; its connections are cut when it is dropped.
+/// A TCP proxy that injects network faults. Dropping it closes its connections.
 #[derive(Debug)]
 pub struct Proxy {
-    /// Where to dial.
+    /// The address that clients connect to.
     pub address: SocketAddr,
     shared: Arc<Shared>,
     accept: Option<JoinHandle<()>>,
@@ -59,7 +62,7 @@ enum Way {
 }
 
 impl Proxy {
-    /// A proxy in front of `target`, with a sound network.
+    /// Starts a proxy in front of `target`, initially without faults.
     pub fn new(target: SocketAddr) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -76,20 +79,20 @@ impl Proxy {
         Self { address, shared, accept: Some(accept) }
     }
 
-    /// From now on the network is like this.
+    /// Changes the network conditions of all current and future connections.
     pub fn set(&self, network: Network) {
         *self.shared.network.lock().unwrap_or_else(PoisonError::into_inner) = network;
     }
 
-    /// Cuts every connection; new ones are taken.
+    /// Closes all open connections. New connections are still accepted.
     pub fn cut(&self) {
         for connection in self.shared.connections.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
-            // One that has ended cannot be cut, and need not.
+            // An error means that the connection is already closed.
             let _ = connection.shutdown(Shutdown::Both);
         }
     }
 
-    /// Reads that were lost and sent again, and reads in all.
+    /// Returns the number of reads that were treated as lost, and the total number of reads.
     pub fn losses(&self) -> (u64, u64) {
         (self.shared.lost.load(Ordering::Relaxed), self.shared.passed.load(Ordering::Relaxed))
     }
@@ -126,7 +129,7 @@ fn accept(listener: &TcpListener, target: SocketAddr, shared: &Arc<Shared>) {
             std::thread::sleep(LOOK);
             continue;
         };
-        // When the target is down the dialler sees its connection end, as it would without us.
+        // If the target is down, the client's connection is closed, as it would be without the proxy.
         if let Ok(server) = TcpStream::connect(target) {
             connect(client, server, shared);
         }
@@ -145,7 +148,8 @@ fn connect(client: TcpStream, server: TcpStream, shared: &Arc<Shared>) {
     pump(server_too, client_too, Way::Down, shared);
 }
 
-/// Two threads a direction, so that delay costs time and not throughput.
+/// Forwards one direction of a connection. Reading and writing use separate threads, so that latency does not reduce
+/// throughput.
 fn pump(from: TcpStream, to: TcpStream, way: Way, shared: &Arc<Shared>) {
     let (parcels, arrivals) = channel();
     let inside = Arc::clone(shared);
@@ -153,9 +157,10 @@ fn pump(from: TcpStream, to: TcpStream, way: Way, shared: &Arc<Shared>) {
     std::thread::spawn(move || write(to, &arrivals));
 }
 
-/// Bytes, and when they arrive.
+/// A chunk of data and the time at which it is to be delivered.
 type Parcel = (Instant, Vec<u8>);
 
+/// Reads chunks from `from` and queues each with its delivery time.
 fn read(mut from: TcpStream, parcels: &Sender<Parcel>, way: Way, shared: &Shared) {
     let mut dice = Dice::new(way as u64 + 1);
     let mut buffer = vec![0; 64 << 10];
@@ -167,7 +172,7 @@ fn read(mut from: TcpStream, parcels: &Sender<Parcel>, way: Way, shared: &Shared
             Err(e) if matches!(e.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut) => continue,
             Err(_) => break,
         };
-        // What was read just before the silence is held back like the rest.
+        // Data that was read just before the direction was blocked is held back too.
         while shared.is_mute(way) && !shared.done() {
             std::thread::sleep(LOOK);
         }
@@ -178,6 +183,7 @@ fn read(mut from: TcpStream, parcels: &Sender<Parcel>, way: Way, shared: &Shared
             shared.lost.fetch_add(1, Ordering::Relaxed);
             pause += RETRANSMISSION;
         }
+        // Delivery times never decrease, so one delayed chunk also delays those after it.
         latest = latest.max(Instant::now() + pause);
         if network.bytes_a_second > 0 {
             latest += Duration::from_secs_f64(length as f64 / f64::from(network.bytes_a_second));
@@ -234,20 +240,20 @@ mod tests {
         let mut stream = TcpStream::connect(proxy.address).unwrap();
         ask(&mut stream).unwrap();
         proxy.set(Network { delay: Duration::from_millis(30), ..Network::default() });
-        assert!(ask(&mut stream).unwrap() >= Duration::from_millis(60), "there and back");
+        assert!(ask(&mut stream).unwrap() >= Duration::from_millis(60), "the delay should apply in both directions");
         proxy.set(Network { loss: 1.0, ..Network::default() });
         assert!(ask(&mut stream).unwrap() >= 2 * RETRANSMISSION);
         assert!(proxy.losses().0 >= 2);
         proxy.set(Network { mute_down: true, ..Network::default() });
         stream.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-        assert!(ask(&mut stream).is_err(), "nothing comes back");
+        assert!(ask(&mut stream).is_err(), "the response should be blocked");
         proxy.set(Network::default());
         stream.set_read_timeout(None).unwrap();
         let mut late = [0; 4];
         stream.read_exact(&mut late).unwrap();
-        assert_eq!(&late, b"ping", "what was under way arrives");
+        assert_eq!(&late, b"ping", "the held-back data should arrive");
         proxy.cut();
         assert!(ask(&mut stream).is_err());
-        assert!(ask(&mut TcpStream::connect(proxy.address).unwrap()).is_ok(), "new connections are taken");
+        assert!(ask(&mut TcpStream::connect(proxy.address).unwrap()).is_ok(), "new connections should be accepted");
     }
 }

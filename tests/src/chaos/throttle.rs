@@ -1,4 +1,4 @@
-//! A process at a fraction of its speed: stopped and continued in turn. Works without control groups.
+//! CPU throttling of a process by alternating SIGSTOP and SIGCONT. This needs no cgroups.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Slows a process down until it is dropped; then the process runs on at full speed.
+/// Slows down a process. When this guard is dropped, the process returns to full speed.
 #[derive(Debug)]
 pub struct Throttle {
     done: Arc<AtomicBool>,
@@ -15,14 +15,15 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// Lets `pid` run for `on` and stops it for `off`, again and again: 10 ms and 90 ms make a tenth.
+    /// Repeatedly lets `pid` run for `on` and stops it for `off`. For example, 10 ms and 90 ms give a tenth of the full
+    /// speed.
     pub fn new(pid: u32, on: Duration, off: Duration) -> Self {
-        let pid = Pid::from_raw(pid as i32).expect("a process id is not zero");
+        let pid = Pid::from_raw(pid as i32).expect("a process ID is never zero");
         let done = Arc::new(AtomicBool::new(false));
         let until = Arc::clone(&done);
         let beat = std::thread::spawn(move || {
             while !until.load(Ordering::Relaxed) {
-                // A process that has ended needs no throttle.
+                // An error means that the process has exited.
                 if kill_process(pid, Signal::STOP).is_err() {
                     return;
                 }
@@ -41,7 +42,7 @@ impl Drop for Throttle {
     fn drop(&mut self) {
         self.done.store(true, Ordering::Relaxed);
         if let Some(beat) = self.beat.take() {
-            // It ends with a CONT, or with the process.
+            // The thread's last signal is SIGCONT, unless the process has exited.
             let _ = beat.join();
         }
     }

@@ -1,9 +1,9 @@
-//! Keeps the message of a failed assertion, so that it can be repeated below the long logs of a cluster.
+//! Panic hook that saves the message of a failed assertion, so that it can be repeated after the cluster's long logs.
 
 use std::cell::RefCell;
 use std::sync::Once;
 
-/// The number of leading lines of a message that are kept. Some messages end with all logs.
+/// The number of leading lines of a panic message to save. Some messages end with all the logs.
 const KEPT_LINES: usize = 12;
 
 thread_local! {

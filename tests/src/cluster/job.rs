@@ -1,5 +1,5 @@
-//! A job as its user sees it: the lines of `sheaf jobs logs --follow`, read while they come, across restarts
-//! of the coordinator.
+//! Job log follower. It reads the output of `sheaf jobs logs --follow` on a background thread, and reconnects when the
+//! coordinator restarts.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -13,24 +13,24 @@ use serde_json::Value;
 /// One line of a job's log.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Line {
-    /// Leader's clock.
+    /// The timestamp, according to the leader's clock.
     pub time_ms: u64,
     /// `trace`, `debug`, `info`, `warn` or `error`.
     pub level: String,
-    /// Phase of the job.
+    /// The phase of the job.
     pub phase: String,
-    /// Step, if it is about one.
+    /// The step that the line refers to, if any.
     pub step: Option<u64>,
-    /// The sentence.
+    /// The log message.
     pub text: String,
-    /// When it was read here.
+    /// The time at which the test read the line.
     pub seen: Instant,
 }
 
 /// A submitted job whose log is followed until this is dropped.
 #[derive(Debug)]
 pub struct Job {
-    /// Its id.
+    /// The job ID.
     pub id: String,
     shared: Arc<Shared>,
     reader: Option<JoinHandle<()>>,
@@ -44,7 +44,7 @@ struct Shared {
 }
 
 impl Job {
-    /// Follows a job with the given command, which is started again when it ends before the job.
+    /// Follows a job's log by running `command`. The command is restarted if it exits before the job ends.
     pub fn follow(id: &str, command: Command) -> Self {
         let shared = Arc::new(Shared::default());
         let inside = Arc::clone(&shared);
@@ -52,33 +52,33 @@ impl Job {
         Self { id: id.to_owned(), shared, reader: Some(reader) }
     }
 
-    /// The lines so far.
+    /// Returns the lines read so far.
     pub fn lines(&self) -> Vec<Line> {
         self.shared.lines().clone()
     }
 
-    /// The newest step of training.
+    /// Returns the latest training step, or 0 before training starts.
     pub fn step(&self) -> u64 {
         let lines = self.shared.lines();
         lines.iter().filter(|line| line.phase == "train").filter_map(|line| line.step).max().unwrap_or(0)
     }
 
-    /// Whether a phase has begun.
+    /// Returns whether a phase has started.
     pub fn entered(&self, phase: &str) -> bool {
         self.shared.lines().iter().any(|line| line.phase == phase)
     }
 
-    /// Whether a phase is over.
+    /// Returns whether a phase has finished.
     pub fn left(&self, phase: &str) -> bool {
         self.shared.lines().iter().any(|line| line.phase == phase && line.text.starts_with("phase done"))
     }
 
-    /// The line that says how the job ended, if it has.
+    /// Returns the log message that reports the job's outcome, or `None` if the job has not ended.
     pub fn end(&self) -> Option<String> {
         self.shared.end()
     }
 
-    /// Leader's times at which steps of training were done, ascending by step; of a repeated one the last.
+    /// Returns `(step, time_ms)` for each completed training step, sorted by step. A repeated step has its latest time.
     pub fn step_times(&self) -> Vec<(u64, u64)> {
         let lines = self.shared.lines();
         let steps = lines.iter().filter(|line| line.phase == "train" && line.text.contains("done"));
@@ -98,7 +98,7 @@ impl Shared {
 
     fn kill(&self) {
         if let Some(child) = self.child().as_mut() {
-            // It may have ended by itself.
+            // The process may already have exited.
             let _ = child.kill();
         }
     }
@@ -109,7 +109,7 @@ impl Shared {
         self.lines().iter().find(ended).map(|line| line.text.clone())
     }
 
-    /// Takes a line in, unless an earlier reader of the same log saw it.
+    /// Parses and stores a log line. Lines that were already read before a reconnect are skipped.
     fn take(&self, text: &str) {
         let Ok(value) = serde_json::from_str::<Value>(text) else { return };
         let text_of = |name: &str| value[name].as_str().unwrap_or_default().to_owned();
@@ -136,7 +136,7 @@ fn read(mut command: Command, shared: &Shared) {
         let output = child.stdout.take().unwrap();
         *shared.child() = Some(child);
         if shared.done.load(Ordering::Relaxed) {
-            // Dropped between the look above and now: nobody else will end it.
+            // The job was dropped after the loop's check, so `drop` missed this child.
             shared.kill();
         }
         for line in BufReader::new(output).lines().map_while(Result::ok) {
@@ -145,7 +145,7 @@ fn read(mut command: Command, shared: &Shared) {
         if let Some(mut child) = shared.child().take() {
             let _ = child.wait();
         }
-        // The coordinator may be away: there is no point in asking faster.
+        // The coordinator may be down, so pause before reconnecting.
         std::thread::sleep(Duration::from_millis(50));
     }
 }

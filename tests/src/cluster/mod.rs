@@ -1,6 +1,8 @@
-//! A cluster by hand, as people run it: `sheaf coordinator`, `sheaf worker --join`, `sheaf submit`, each a real
-//! process with a log of its own. Everything is below one temporary folder; every process is killed when the
-//! cluster is dropped, also by a panic, and then all logs are shown.
+//! Test harness for a standalone cluster.
+//!
+//! `sheaf coordinator`, `sheaf worker --join` and `sheaf submit` run as real processes, as they do in production, and
+//! each server has its own log file. All files are in one temporary directory. Dropping the cluster kills every
+//! process. If the test has panicked, the logs are printed.
 
 mod failure;
 pub mod job;
@@ -31,10 +33,10 @@ pub use job::{Job, Line};
 pub use node::{Alarm, Node};
 pub use options::{Launch, Setup};
 
-/// The longest that a test waits for anything, unless it says another time.
+/// The default timeout for waiting on a condition.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
-/// A running cluster.
+/// A running coordinator and its workers.
 #[derive(Debug)]
 pub struct Cluster {
     program: PathBuf,
@@ -48,13 +50,13 @@ pub struct Cluster {
     finished: bool,
 }
 
-/// A place for a worker: what runs there, and how to start it again.
+/// The current process of a worker, and the options for restarting it.
 #[derive(Debug)]
 struct Seat {
     node: Option<Node>,
     launch: Launch,
     starts: usize,
-    /// Ends of earlier incarnations, as a shell would say them.
+    /// Descriptions of how the earlier processes of this worker exited.
     endings: Vec<String>,
 }
 
@@ -87,17 +89,17 @@ impl Cluster {
         cluster
     }
 
-    /// The folder that everything is in; `data` and `more` below it are what jobs may read.
+    /// Returns the cluster's temporary directory. Jobs may read its subdirectories `data` and `more`.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Where the coordinator listens.
+    /// Returns the address that the coordinator listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Writes a file below the folder.
+    /// Writes a file in the cluster's directory and returns its path.
     pub fn write(&self, name: &str, text: &str) -> PathBuf {
         let path = self.folder().join(name);
         std::fs::write(&path, text).unwrap();
@@ -109,22 +111,22 @@ impl Cluster {
         self.secret.of(role)
     }
 
-    /// Log lines with this text may be warnings or errors.
+    /// Allows warnings and errors that contain any of these substrings. [`Self::finish`] fails on all others.
     pub fn announce(&mut self, parts: &[&str]) {
         self.announced.extend(parts.iter().map(|part| (*part).to_owned()));
     }
 
-    // ---- the coordinator
+    // ---- coordinator
 
-    /// Starts the coordinator: on a free port the first time, later on the same one.
+    /// Starts the coordinator. The first start picks a free port, and restarts reuse it.
     pub fn start_coordinator(&mut self) {
         self.start_coordinator_with(&[]);
     }
 
-    /// Starts the coordinator with more environment variables.
+    /// Starts the coordinator with additional environment variables.
     pub fn start_coordinator_with(&mut self, environment: &[(&str, &str)]) {
         let file = self.folder().join("address");
-        // One of an earlier incarnation would be believed.
+        // Remove the address file of the previous process, so that it is not mistaken for the new one.
         let _ = std::fs::remove_file(&file);
         let program = self.program.clone();
         let (mut command, state) = match &self.setup.state_disk {
@@ -141,19 +143,19 @@ impl Cluster {
         let log = self.log_of("coordinator");
         self.coordinator = Some(Node::start("coordinator", command, &log));
         self.address = self.until("the coordinator's address", |cluster| {
-            // One that has crashed since, as it was told to, has been there all the same.
+            // Check the file first: the coordinator may have started and already reached an injected crash.
             let text = std::fs::read_to_string(&file).unwrap_or_default();
             if let Ok(address) = text.trim().parse() {
                 return Some(address);
             }
             if let Some(status) = cluster.coordinator().exited() {
-                panic!("the coordinator ended with {status}:\n{}", cluster.coordinator().tail(40));
+                panic!("the coordinator exited with {status}:\n{}", cluster.coordinator().tail(40));
             }
             None
         });
     }
 
-    /// The coordinator's process.
+    /// Returns the coordinator's process.
     pub fn coordinator(&mut self) -> &mut Node {
         self.coordinator.as_mut().expect("the coordinator was started")
     }
@@ -163,20 +165,20 @@ impl Cluster {
         self.coordinator().kill();
     }
 
-    /// The coordinator's log, of all its incarnations.
+    /// Returns the coordinator's log, including the output from before any restarts.
     pub fn log(&self) -> String {
         std::fs::read(self.log_of("coordinator")).map(|b| String::from_utf8_lossy(&b).into_owned()).unwrap_or_default()
     }
 
     // ---- workers
 
-    /// Starts worker `number` as the cluster's workers are.
+    /// Starts worker `number` with the options of its previous start, or with the defaults.
     pub fn start_worker(&mut self, number: usize) {
         let launch = self.workers.get(&number).map(|seat| seat.launch.clone()).unwrap_or_default();
         self.start_worker_with(number, launch);
     }
 
-    /// Starts worker `number` in its own way; it is started again in that way.
+    /// Starts worker `number` with the given options, which also apply to its restarts.
     pub fn start_worker_with(&mut self, number: usize, launch: Launch) {
         let name = format!("worker-{number}");
         let join = launch.through.unwrap_or(self.address).to_string();
@@ -200,7 +202,8 @@ impl Cluster {
             command.arg("--allow").arg(self.folder().join(folder));
         }
         command.args(self.setup.paranoid.then_some("--paranoid")).args(&launch.arguments);
-        // Half of the workers see no neighbours on this machine: rows go by both ways, as files and over the network.
+        // A separate `TMPDIR` hides the other local workers from every second worker. Shuffle data is then read both
+        // from local files and over the network.
         if number.is_multiple_of(2) {
             let alone = self.folder().join(format!("temporary-{number}"));
             std::fs::create_dir_all(&alone).unwrap();
@@ -222,41 +225,41 @@ impl Cluster {
         seat.starts += 1;
     }
 
-    /// The process of a worker.
+    /// Returns the process of a worker.
     pub fn worker(&mut self, number: usize) -> &mut Node {
         let node = self.workers.get_mut(&number).and_then(|seat| seat.node.as_mut());
         node.unwrap_or_else(|| panic!("worker {number} was not started"))
     }
 
-    /// Kills a worker with SIGKILL; gives the process id that it had.
+    /// Kills a worker with SIGKILL and returns its process ID.
     pub fn kill_worker(&mut self, number: usize) -> u32 {
         self.worker(number).kill();
         self.worker(number).pid()
     }
 
-    /// Stops a worker's process where it is (SIGSTOP).
+    /// Suspends a worker with SIGSTOP.
     pub fn stop_worker(&mut self, number: usize) {
         self.worker(number).signal(Signal::STOP);
     }
 
-    /// Lets a stopped worker go on (SIGCONT).
+    /// Resumes a suspended worker with SIGCONT.
     pub fn resume_worker(&mut self, number: usize) {
         self.worker(number).signal(Signal::CONT);
     }
 
-    /// Asks a worker to leave (SIGTERM) and waits for its end.
+    /// Drains a worker with SIGTERM and waits for it to exit.
     pub fn terminate_worker(&mut self, number: usize) -> ExitStatus {
         let limit = Duration::from_secs(60) + self.setup.drain_timeout.unwrap_or_default();
         self.worker(number).signal(Signal::TERM);
         self.worker(number).wait(limit)
     }
 
-    /// How often a worker was started.
+    /// Returns the number of times that a worker has been started.
     pub fn starts(&self, number: usize) -> usize {
         self.workers.get(&number).map_or(0, |seat| seat.starts)
     }
 
-    /// How the incarnations of a worker have ended so far.
+    /// Describes how each process of a worker has exited so far.
     pub fn endings(&mut self, number: usize) -> Vec<String> {
         let Some(seat) = self.workers.get_mut(&number) else { return Vec::new() };
         let mut endings = seat.endings.clone();
@@ -264,19 +267,19 @@ impl Cluster {
         endings
     }
 
-    /// Waits until the newest incarnation of a worker has joined; gives its number at the coordinator.
+    /// Waits until the current process of a worker has joined, and returns the ID that the coordinator assigned to it.
     #[track_caller]
     pub fn wait_joined(&mut self, number: usize) -> u64 {
         let pid = self.worker(number).pid();
         self.until(&format!("worker {number} to join"), |cluster| {
             if let Some(status) = cluster.worker(number).exited() {
-                panic!("worker {number} ended with {status}:\n{}", cluster.worker(number).tail(40));
+                panic!("worker {number} exited with {status}:\n{}", cluster.worker(number).tail(40));
             }
             evidence::numbers_of(&cluster.log(), pid).last().copied()
         })
     }
 
-    /// Starts workers again that have been dead for as long as the setup says.
+    /// Restarts the workers that have been dead for at least [`ClusterOptions::restart_after`].
     pub fn tend(&mut self) {
         let Some(after) = self.setup.restart_after else { return };
         let mut due = Vec::new();
@@ -291,19 +294,19 @@ impl Cluster {
         }
     }
 
-    /// How many workers were started.
+    /// Returns the number of distinct workers that have been started.
     pub fn workers(&self) -> usize {
         self.workers.len()
     }
 
     // ---- jobs
 
-    /// Runs a command of the program to its end, as the cluster's user.
+    /// Runs a `sheaf` command against this cluster and waits for it to exit.
     pub fn run(&self, arguments: &[&str]) -> Outcome {
         finish(self.command(arguments))
     }
 
-    /// A command of the program, not started.
+    /// Builds a `sheaf` command for this cluster without starting it.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = self.plain(&self.program);
         command.args(arguments);
@@ -322,7 +325,7 @@ impl Cluster {
         self.follow(id)
     }
 
-    /// The order that the client makes of a job file.
+    /// Returns the JSON job request that the client would build from a job file.
     pub fn order(&self, file: &str) -> String {
         let folder = std::fs::canonicalize(self.folder()).unwrap();
         let bytes = std::fs::read(folder.join(file)).unwrap();
@@ -331,7 +334,7 @@ impl Cluster {
         serde_json::to_string(&Order::Run { job }).unwrap()
     }
 
-    /// Where a client within this process finds the cluster, and its proof.
+    /// Returns the address and credentials with which an in-process client connects to the cluster.
     pub fn place(&self) -> Place {
         let target = Target { address: self.address.to_string(), trust: Trust::Secret(self.secret.of(Role::Client)) };
         Place { target, namespace: "default".into(), allow: Vec::new() }
@@ -342,13 +345,13 @@ impl Cluster {
         Job::follow(id, self.command(&["jobs", "logs", id, "--follow", "--level", "trace", "-o", "json"]))
     }
 
-    /// What `sheaf jobs show` says of a job.
+    /// Returns the JSON output of `sheaf jobs show`.
     #[track_caller]
     pub fn show(&self, job: &Job) -> Value {
         self.run(&["jobs", "show", &job.id, "-o", "json"]).succeeded().json()
     }
 
-    /// What `sheaf jobs list` says of all jobs.
+    /// Returns the jobs that `sheaf jobs list` reports.
     #[track_caller]
     pub fn list(&self) -> Vec<Value> {
         let listed = self.run(&["jobs", "list", "-o", "json"]).succeeded().json();
@@ -356,7 +359,7 @@ impl Cluster {
         jobs.as_array().unwrap_or_else(|| panic!("no list of jobs in {listed}")).clone()
     }
 
-    /// Waits until a job has done so many steps of training.
+    /// Waits until a job has reached the given training step.
     #[track_caller]
     pub fn wait_step(&mut self, job: &Job, step: u64) {
         self.until(&format!("step {step} of training"), |cluster| {
@@ -367,27 +370,29 @@ impl Cluster {
         });
     }
 
-    /// Waits until a job is in a phase.
+    /// Waits until a job has entered the given phase.
     #[track_caller]
     pub fn wait_phase(&mut self, job: &Job, phase: &str) {
         self.until(&format!("the phase {phase}"), |_| job.entered(phase).then_some(()));
     }
 
-    /// Waits for the end of a job and gives what `sheaf jobs show` says of it.
+    /// Waits for a job to end and returns the output of `sheaf jobs show`.
     #[track_caller]
     pub fn wait_end(&mut self, job: &Job) -> Value {
         self.wait_end_for(job, PATIENCE)
     }
 
-    /// The same with another patience.
+    /// Like [`Self::wait_end`], with a custom timeout.
     #[track_caller]
     pub fn wait_end_for(&mut self, job: &Job, limit: Duration) -> Value {
-        self.until_within("the job's end", limit, |_| job.end());
+        self.until_within("the job to end", limit, |_| job.end());
         self.show(job)
     }
 
-    /// Trains the job of a file on two workers: after the first step of `steps` a third one joins and the first is killed, after the second the
-    /// coordinator is killed and starts again. Gives the model's hash.
+    /// Trains a job on a two-worker cluster while injecting faults, and returns the model hash.
+    ///
+    /// At step `steps[0]`, a third worker joins and the first is killed. At step `steps[1]`, the coordinator is killed
+    /// and restarted.
     #[track_caller]
     pub fn train_through_faults(&mut self, file: &str, steps: [u64; 2]) -> String {
         self.announce(&["not in the cluster", " lost", "disconnected", "gave", "shard failed", "is tried again"]);
@@ -398,19 +403,19 @@ impl Cluster {
         self.kill_worker(1);
         self.wait_step(&job, steps[1]);
         self.kill_coordinator();
-        assert!(!job.left("train"), "training was over before the kill");
+        assert!(!job.left("train"), "training finished before the coordinator was killed");
         self.start_coordinator();
         self.wait_model(&job)
     }
 
-    /// Waits for a success and gives the model's hash.
+    /// Waits for a job to succeed and returns the model hash.
     #[track_caller]
     pub fn wait_model(&mut self, job: &Job) -> String {
         let shown = self.wait_end(job);
         self.model_of(&shown)
     }
 
-    /// The model's hash of a job that succeeded.
+    /// Asserts that a job succeeded and returns its model hash. `status` is the output of `sheaf jobs show`.
     #[track_caller]
     pub fn model_of(&self, shown: &Value) -> String {
         assert_eq!(shown["state"], "succeeded", "the job did not succeed: {shown:#}\n{}", self.logs());
@@ -418,20 +423,21 @@ impl Cluster {
         hash.unwrap_or_else(|| panic!("no model hash in {shown:#}")).to_owned()
     }
 
-    /// What the engine wrote down about a job.
+    /// Returns the scheduling events that the coordinator logged for a job.
     pub fn incidents(&self, job: &Job) -> Vec<Incident> {
         evidence::incidents(&self.log(), &job.id)
     }
 
-    // ---- waiting and ending
+    // ---- waiting and shutdown
 
-    /// Waits for a condition; dead workers are started again meanwhile if the setup says so.
+    /// Polls `condition` until it returns a value. Meanwhile, dead workers are restarted if the cluster is configured
+    /// to do so.
     #[track_caller]
     pub fn until<T>(&mut self, what: &str, look: impl FnMut(&mut Self) -> Option<T>) -> T {
         self.until_within(what, PATIENCE, look)
     }
 
-    /// The same with another patience.
+    /// Like [`Self::wait_until`], with a custom timeout.
     #[track_caller]
     pub fn until_within<T>(&mut self, what: &str, limit: Duration, mut look: impl FnMut(&mut Self) -> Option<T>) -> T {
         let began = Instant::now();
@@ -439,13 +445,13 @@ impl Cluster {
             if let Some(found) = look(self) {
                 return found;
             }
-            assert!(began.elapsed() < limit, "waited {limit:?} for {what}");
+            assert!(began.elapsed() < limit, "timed out after {limit:?} waiting for {what}");
             self.tend();
             std::thread::sleep(LOOK);
         }
     }
 
-    /// Ends the cluster in good order. A warning or error in a log that nobody announced is a failure.
+    /// Shuts down the cluster. Panics if a log contains a warning or error that [`Self::allow_warnings`] did not allow.
     pub fn finish(mut self) {
         let mut alarms: Vec<Alarm> = Vec::new();
         for name in self.names() {
@@ -454,11 +460,11 @@ impl Cluster {
         }
         alarms.retain(|alarm| !self.announced.iter().any(|part| alarm.line.contains(part.as_str())));
         let lines: Vec<String> = alarms.iter().take(20).map(|alarm| format!("{}: {}", alarm.node, alarm.line)).collect();
-        assert!(alarms.is_empty(), "{} log lines that nobody announced:\n{}", alarms.len(), lines.join("\n"));
+        assert!(alarms.is_empty(), "{} unexpected warnings or errors in the logs:\n{}", alarms.len(), lines.join("\n"));
         self.finished = true;
     }
 
-    /// The last lines of all logs.
+    /// Returns the last lines of every process's log.
     pub fn logs(&self) -> String {
         let show = |name: String| {
             let log = std::fs::read(self.log_of(&name)).unwrap_or_default();
@@ -476,7 +482,7 @@ impl Cluster {
         self.folder().join("logs").join(format!("{name}.log"))
     }
 
-    /// The program behind a command of the shell that must succeed.
+    /// Returns a command that runs the shell command `prelude` and, if it succeeds, executes `sheaf`.
     fn behind(&self, first: &str) -> Command {
         let mut shell = self.plain(Path::new("sh"));
         shell.args(["-c", &format!("{first} && exec \"$0\" \"$@\"")]).arg(&self.program);
@@ -489,7 +495,8 @@ impl Cluster {
         command
     }
 
-    /// What every process of the cluster sees: nothing of the user's own settings.
+    /// Sets the environment that all processes of the cluster share, and removes the developer's own `SHEAF_*`
+    /// variables.
     fn environment(&self, command: &mut Command) {
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("SHEAF_")) {
             command.env_remove(name);
@@ -505,7 +512,7 @@ impl Drop for Cluster {
         if std::thread::panicking() && !self.finished {
             eprintln!("the cluster's logs:\n{}\n---- the test {}", self.logs(), failure::take_last_panic());
         }
-        // Workers first: they would warn about the coordinator's end.
+        // Stop the workers first, or they would warn about losing the coordinator.
         self.workers.clear();
         self.coordinator = None;
     }

@@ -1,4 +1,5 @@
-//! One process of a cluster under test: its log in a file, signals by name, and an end that nothing can avoid.
+//! A coordinator or worker process of a test cluster. It logs to a file, can be sent signals, and is killed when
+//! dropped.
 
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt as _;
@@ -11,22 +12,22 @@ use serde_json::Value;
 
 use crate::process::LOOK;
 
-/// A running process; it is killed when this is dropped, also by a panic.
+/// A child process that is killed when this value is dropped, including during a panic.
 #[derive(Debug)]
 pub struct Node {
-    /// What the test calls it.
+    /// The name of the process in messages.
     pub name: String,
     log: PathBuf,
     child: Child,
     ended: Option<(ExitStatus, Instant)>,
 }
 
-/// One line of a process's log that asks for attention.
+/// A warning, error or panic in the log of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Alarm {
-    /// Who wrote it.
+    /// The name of the process.
     pub node: String,
-    /// The whole line.
+    /// The complete log line.
     pub line: String,
 }
 
@@ -35,29 +36,29 @@ impl Node {
     pub fn start(name: &str, mut command: Command, log: &Path) -> Self {
         let file = File::options().create(true).append(true).open(log).unwrap();
         command.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file);
-        let child = command.spawn().unwrap_or_else(|e| panic!("start {name}: {e}: {command:?}"));
+        let child = command.spawn().unwrap_or_else(|e| panic!("failed to start {name}: {e}: {command:?}"));
         Self { name: name.to_owned(), log: log.to_owned(), child, ended: None }
     }
 
-    /// Its process id.
+    /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Sends a signal to a process that has not ended.
+    /// Sends a signal, unless the process is known to have exited.
     pub fn signal(&self, signal: Signal) {
         if self.ended.is_none() {
-            kill_process(Pid::from_child(&self.child), signal).unwrap_or_else(|e| panic!("{signal:?} to {}: {e}", self.name));
+            kill_process(Pid::from_child(&self.child), signal).unwrap_or_else(|e| panic!("failed to send {signal:?} to {}: {e}", self.name));
         }
     }
 
-    /// Kills it with SIGKILL and waits until it is gone.
+    /// Kills the process with SIGKILL and waits for it to exit.
     pub fn kill(&mut self) {
         self.signal(Signal::KILL);
         self.wait(Duration::from_secs(30));
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status, or `None` if the process is still running.
     pub fn exited(&mut self) -> Option<ExitStatus> {
         if self.ended.is_none() {
             self.ended = self.child.try_wait().unwrap().map(|status| (status, Instant::now()));
@@ -65,12 +66,12 @@ impl Node {
         self.ended.map(|(status, _)| status)
     }
 
-    /// Time since its end, as far as it has been seen.
+    /// Returns the time since the exit was first observed.
     pub fn gone_for(&self) -> Option<Duration> {
         self.ended.map(|(_, at)| at.elapsed())
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit, and panics after `timeout`.
     #[track_caller]
     pub fn wait(&mut self, limit: Duration) -> ExitStatus {
         let began = Instant::now();
@@ -78,28 +79,28 @@ impl Node {
             if let Some(status) = self.exited() {
                 return status;
             }
-            assert!(began.elapsed() < limit, "{} has not ended within {limit:?}:\n{}", self.name, self.tail(40));
+            assert!(began.elapsed() < limit, "{} did not exit within {limit:?}:\n{}", self.name, self.tail(40));
             std::thread::sleep(LOOK);
         }
     }
 
-    /// Everything that it and its earlier incarnations have logged.
+    /// Returns the whole log, including the output from before any restarts.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    /// The last lines of its log.
+    /// Returns the last lines of the log.
     pub fn tail(&self, lines: usize) -> String {
         tail(&self.text(), lines)
     }
 
-    /// A word about how it ended, for messages.
+    /// Describes how the process exited.
     pub fn ending(&mut self) -> String {
         match self.exited() {
-            None => "runs".to_owned(),
+            None => "still running".to_owned(),
             Some(status) => match status.signal() {
-                Some(signal) => format!("ended by signal {signal}"),
-                None => format!("ended with code {:?}", status.code()),
+                Some(signal) => format!("killed by signal {signal}"),
+                None => format!("exited with code {:?}", status.code()),
             },
         }
     }
@@ -108,20 +109,20 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if self.ended.is_none() {
-            // It may have ended by itself meanwhile: that is what is wanted.
+            // An error means that the process has already exited.
             let _ = self.child.kill();
             let _ = self.child.wait();
         }
     }
 }
 
-/// The last lines of a log.
+/// Returns the last lines of a log.
 pub fn tail(log: &str, lines: usize) -> String {
     let all: Vec<&str> = log.lines().collect();
     all[all.len().saturating_sub(lines)..].join("\n")
 }
 
-/// Lines of level `warn` and `error`, and whatever a panic leaves.
+/// Returns the warnings, errors and panic messages in a log.
 pub fn alarms(node: &str, log: &str) -> Vec<Alarm> {
     let alarm = |line: &str| Alarm { node: node.to_owned(), line: line.to_owned() };
     log.lines().filter(|line| is_alarm(line)).map(alarm).collect()

@@ -1,4 +1,4 @@
-//! How a cluster under test is made, and how its workers may differ.
+//! Options for a test cluster and for its individual workers.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,24 +7,25 @@ use std::time::Duration;
 
 use crate::chaos::SmallDisk;
 
-/// How a cluster is made.
+/// The configuration of a test cluster.
 #[derive(Debug, Clone)]
 pub struct Setup {
-    /// Workers at the start.
+    /// The initial number of workers.
     pub workers: usize,
-    /// Threads of each.
+    /// The number of threads per worker.
     pub threads: u32,
-    /// Memory of each for shards.
+    /// The value of each worker's `--memory` flag.
     pub memory: String,
-    /// Workers compute everything twice and read much again: slow enough to be hit.
+    /// Runs the workers with `--paranoid`. They then compute everything twice, which slows jobs down enough for a fault
+    /// to hit them.
     pub paranoid: bool,
-    /// More arguments of the coordinator.
+    /// Additional command-line arguments for the coordinator.
     pub coordinator: Vec<String>,
-    /// A dead worker is started again after so long.
+    /// The delay after which a dead worker is restarted. `None` disables restarts.
     pub restart_after: Option<Duration>,
-    /// Time that a leaving worker has for its tasks, where the usual one is too short for a busy machine.
+    /// Overrides the workers' drain timeout, for tests where the default is too short on a busy machine.
     pub drain_timeout: Option<Duration>,
-    /// Disk that the coordinator sees, and its state folder there.
+    /// A small disk for the coordinator, and the path of its state directory on that disk.
     pub state_disk: Option<(Arc<SmallDisk>, PathBuf)>,
 }
 
@@ -44,30 +45,30 @@ impl Default for Setup {
 }
 
 impl Setup {
-    /// So many workers of one thread.
+    /// Returns the default options with the given number of single-threaded workers.
     pub fn workers(workers: usize) -> Self {
         Self { workers, ..Self::default() }
     }
 
-    /// Workers that take their time.
+    /// Slows the workers down by running them with `--paranoid`.
     #[must_use]
     pub fn slow(self) -> Self {
         Self { paranoid: true, ..self }
     }
 
-    /// Dead workers come back.
+    /// Restarts dead workers after the given delay.
     #[must_use]
     pub fn restarting(self, after: Duration) -> Self {
         Self { restart_after: Some(after), ..self }
     }
 
-    /// Everybody keeps a full share, however late it is: each worker contributes.
+    /// Disables speculative execution, so that every worker keeps its full share of shards however slow it is.
     #[must_use]
     pub fn equal(self) -> Self {
         self.coordinator(&["--speculation", "off"])
     }
 
-    /// More arguments of the coordinator.
+    /// Adds command-line arguments for the coordinator.
     #[must_use]
     pub fn coordinator(mut self, arguments: &[&str]) -> Self {
         self.coordinator.extend(arguments.iter().map(|argument| (*argument).to_owned()));
@@ -75,23 +76,23 @@ impl Setup {
     }
 }
 
-/// How one worker differs from the others.
+/// Options for a single worker, which override those of the cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Launch {
-    /// It dials this address instead of the coordinator's own.
+    /// The address to connect to instead of the coordinator's, such as that of a proxy.
     pub through: Option<SocketAddr>,
-    /// It sees this disk.
+    /// A small disk that is visible to the worker.
     pub disk: Option<Arc<SmallDisk>>,
-    /// It spills here.
+    /// The spill directory.
     pub spill: Option<PathBuf>,
-    /// Its memory for shards.
+    /// The value of the `--memory` flag.
     pub memory: Option<String>,
-    /// It is held by the control group whose file of processes this is.
+    /// The `cgroup.procs` file of the cgroup that the worker runs in.
     pub cage: Option<PathBuf>,
-    /// It may not read the data.
+    /// Denies the worker access to the data directories.
     pub blind: bool,
-    /// It may map so many bytes: what it allocates beyond ends it.
+    /// The limit on virtual memory in bytes (`ulimit -v`). An allocation beyond it aborts the worker.
     pub address_space: Option<u64>,
-    /// Further arguments of the worker.
+    /// Additional command-line arguments.
     pub arguments: Vec<String>,
 }

@@ -1,25 +1,25 @@
-//! What a process takes of the machine, read from `/proc`; a process that is gone takes nothing.
+//! CPU and memory usage of a process, read from `/proc`. Both are zero for a process that no longer exists.
 
 use std::time::Duration;
 
-/// Ticks of the kernel's clock in a second, as `/proc` counts them.
+/// The number of clock ticks per second in `/proc`.
 const TICKS: u64 = 100;
 
-/// CPU time of a process so far, user and system.
+/// Returns the user and system CPU time of a process so far.
 pub fn cpu_time(pid: u32) -> Duration {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The name stands in parentheses and may hold anything.
+    // The process name is in parentheses and may contain any character, so skip past the last `)`.
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks: u64 = fields.iter().skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
     Duration::from_millis(ticks * 1000 / TICKS)
 }
 
-/// Memory that a process holds and that stands in no file, in bytes.
+/// Returns the resident memory of a process that is not backed by a file, in bytes.
 pub fn anonymous_memory(pid: u32) -> u64 {
     status(pid, "RssAnon:")
 }
 
-/// A size of `/proc/PID/status`, which gives them in KiB.
+/// Reads a size from `/proc/PID/status` and converts it from KiB to bytes.
 fn status(pid: u32, name: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix(name));

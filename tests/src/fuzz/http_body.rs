@@ -1,5 +1,7 @@
-//! Fuzz target: request bodies of the model server, which runs in this process on a loopback port of its own. The first byte of an
-//! input selects the route and the content type. Every request must get an answer that is not a server error.
+//! Fuzz target: request bodies of the model server, which runs in this process on its own loopback port.
+//!
+//! The first byte of an input selects the route and the content type. Every request must get a response that is not a
+//! server error.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -89,7 +91,7 @@ fn open() -> InputParser {
         let _server = &scratch;
         let (route, body) = input.split_first().unwrap_or((&0, input));
         let (status, answer) = post(&mut connection, ROUTES[usize::from(*route) % ROUTES.len()], body);
-        assert!(status < 500, "the server answered {status}: {answer}");
+        assert!(status < 500, "the server responded with {status}: {answer}");
         if status == 200 { Ok(()) } else { Err(answer.replace('"', " ")) }
     })
 }
@@ -123,7 +125,7 @@ async fn start_server(scratch: &ScratchStore) -> SocketAddr {
     address
 }
 
-/// Sends one request and returns the status and the body of the answer.
+/// Sends one request and returns the status and the body of the response.
 fn post(connection: &mut BufReader<TcpStream>, (path, content_type): (&str, &str), body: &[u8]) -> (u16, String) {
     let head = format!(
         "POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: {content_type}\r\ncontent-length: {}\r\n\r\n",
@@ -131,7 +133,7 @@ fn post(connection: &mut BufReader<TcpStream>, (path, content_type): (&str, &str
     );
     connection.get_mut().write_all(&[head.as_bytes(), body].concat()).unwrap();
     let lines: Vec<String> = connection.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
-    let first = lines.first().expect("the server answers; it closes the connection when a handler panics");
+    let first = lines.first().expect("no response; the server closes the connection when a handler panics");
     let length = lines.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
     let mut answer = vec![0; length.parse().unwrap()];
     connection.read_exact(&mut answer).unwrap();

@@ -28,9 +28,10 @@ use crate::simulation::rng::Rng;
 pub const TARGETS: [FuzzTarget; 7] =
     [delimited::TARGET, json::TARGET, libsvm::TARGET, job_file::TARGET, sql::TARGET, model_import::TARGET, http_body::TARGET];
 
-/// The stack size for parsing. It is well below that of the coordinator's threads, so that deep recursion shows up here first.
+/// The stack size for parsing. It is well below that of the coordinator's threads, so that deep recursion shows up here
+/// first.
 const STACK_BYTES: usize = 16 << 20;
-/// The most inputs in the corpus.
+/// The maximum number of inputs in the corpus.
 const MAX_CORPUS: usize = 2000;
 /// The largest input that joins the corpus. Larger ones would slow down every input that is derived from them.
 const MAX_CORPUS_BYTES: usize = 32 << 10;
@@ -38,10 +39,10 @@ const MAX_CORPUS_BYTES: usize = 32 << 10;
 /// Parses one input. An error is the message with which Sheaf rejected it. A bug is a panic.
 pub type InputParser = Box<dyn FnMut(&[u8]) -> Result<(), String>>;
 
-/// A parser with what the fuzzer needs to know about its format.
+/// A parser, with the seed inputs and syntax fragments that the fuzzer needs for its format.
 #[derive(Clone, Copy)]
 pub struct FuzzTarget {
-    /// The value of `--target`, and the folder of its saved failures.
+    /// The value of `--target`, and the name of the directory for its saved failures.
     pub name: &'static str,
     /// Returns valid inputs to start from.
     pub seeds: fn() -> Vec<Vec<u8>>,
@@ -68,7 +69,8 @@ impl InputGenerator {
         Self { rng, tokens: target.tokens, seed_count: corpus.len(), corpus, messages: HashSet::new() }
     }
 
-    /// Returns the next input. Half of all inputs derive directly from a seed input, because those reach furthest.
+    /// Returns the next input. Half of all inputs derive directly from a seed input, because those get furthest into
+    /// the parser.
     pub fn generate(&mut self) -> Vec<u8> {
         let among = if self.rng.chance(500) { self.seed_count } else { self.corpus.len() };
         let mut input = self.corpus[self.rng.below(among as u64) as usize].clone();
@@ -94,7 +96,7 @@ fn classify(message: &str) -> String {
     words.filter(|word| word.bytes().all(|byte| byte.is_ascii_lowercase())).take(8).collect()
 }
 
-/// Runs a function on a thread with a stack of a fixed size, and passes on its panic.
+/// Runs a function on a thread with a fixed stack size, and propagates its panic.
 pub fn run_with_fixed_stack<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work).unwrap();
@@ -102,7 +104,8 @@ pub fn run_with_fixed_stack<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-/// Returns the files directly in a folder of the repository, sorted by name. A missing folder has none.
+/// Returns the entries of a directory of the repository, sorted by name. Returns an empty list if the directory is
+/// missing.
 pub fn list_repository_files(folder: &str) -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(folder);
     let mut paths: Vec<PathBuf> = std::fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path()).collect();
@@ -114,7 +117,7 @@ fn copy_seeds(seeds: &[&[u8]]) -> Vec<Vec<u8>> {
     seeds.iter().map(|seed| seed.to_vec()).collect()
 }
 
-/// A temporary folder, stores that may read only that folder, and a runtime.
+/// A temporary directory, object stores that may read only that directory, and a Tokio runtime.
 struct ScratchStore {
     runtime: Runtime,
     stores: Stores,

@@ -6,7 +6,7 @@ use super::{FuzzTarget, InputParser, list_repository_files};
 
 pub(super) const TARGET: FuzzTarget = FuzzTarget { name: "model_import", seeds: load_seeds, tokens: TOKENS, open };
 
-/// The folder of the models that the importers' own tests use.
+/// The directory of the model files that the importers' own tests use.
 const FIXTURES: &str = "crates/records/tests/foreign";
 
 const SEED_FILES: [&str; 13] = [

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::simulation::rng::Rng;
 
-/// The longest input.
+/// The maximum size of an input.
 const MAX_INPUT_BYTES: usize = 256 << 10;
 
 /// Numbers at the boundaries of the integer, float and date types.
@@ -31,7 +31,7 @@ const NUMBERS: [&str; 20] = [
     "1e-999",
 ];
 
-/// Characters that take several bytes, change their length with their case, or control a terminal.
+/// Control characters, multi-byte characters, and a character whose length changes when it is converted to lower case.
 const CHARACTERS: [&str; 10] = ["\0", "\n", "\r", "\t", "é", "İ", "\u{a0}", "\u{feff}", "日", "😀"];
 
 /// Applies one random mutation. `other` is another input of the corpus, from which a part may be copied.
@@ -91,7 +91,7 @@ fn pick_span(input: &[u8], rng: &mut Rng) -> Range<usize> {
     start..end
 }
 
-/// Picks how often to repeat a fragment of this length. Small counts are as likely as large ones.
+/// Picks how often to repeat a fragment of this length. Every order of magnitude is about equally likely.
 fn pick_count(length: usize, rng: &mut Rng) -> usize {
     let most = 2 << rng.below(17);
     (2 + rng.below(most) as usize).min(MAX_INPUT_BYTES / 2 / length.max(1))

@@ -16,9 +16,10 @@ use sheaf_records::canonical::hash_bytes;
 use super::{FuzzTarget, InputGenerator, run_with_fixed_stack};
 use crate::cluster::usage::cpu_time;
 
-/// The CPU time after which one input counts as a failure. CPU time does not depend on the load of the machine.
+/// The CPU time after which one input counts as a failure. Unlike wall-clock time, it does not depend on the load of
+/// the machine.
 const MAX_CPU_PER_INPUT: Duration = Duration::from_secs(10);
-/// The heap size of the child.
+/// The heap limit of the child.
 const MAX_HEAP_BYTES: u64 = 3 << 30;
 /// The file in which the child keeps its counters, followed by the current input.
 const STATE_FILE: &str = "state";
@@ -92,7 +93,7 @@ pub fn supervise(target: &FuzzTarget, first_seed: u64, duration: Duration, save:
     report
 }
 
-/// Parses generated inputs until the time is over or one of them ends the process.
+/// Parses generated inputs until the time is up or one of them crashes the process.
 pub fn run_child(target: &FuzzTarget, seed: u64, duration: Duration, folder: &Path) {
     /// The CPU time of this process in milliseconds when it began to parse the current input.
     static BEGAN_AT: AtomicU64 = AtomicU64::new(0);

@@ -1,4 +1,4 @@
-//! Reads an input as the file of a table, for the targets of the file formats.
+//! Shared driver of the file format fuzz targets. It writes an input to a file and reads that file as a table.
 
 use sheaf_dataflow::inspect;
 use sheaf_job::Table;
@@ -12,7 +12,7 @@ const SCAN_EVERY: usize = 3;
 pub(super) fn open(extension: &'static str) -> InputParser {
     let (scratch, mut number) = (ScratchStore::new(), 0_u64);
     Box::new(move |input| {
-        // A new name keeps the cache of file metadata from answering for an earlier input.
+        // Use a new name, so that the file metadata cache cannot return the entry of an earlier input.
         number += 1;
         let path = scratch.write(&format!("{number}.{extension}"), input);
         let outcome = scratch.block_on(read(&scratch, &Table::at("t", &path), input.len().is_multiple_of(SCAN_EVERY)));
@@ -26,12 +26,12 @@ pub(super) fn open(extension: &'static str) -> InputParser {
 async fn read(scratch: &ScratchStore, table: &Table, scan: bool) -> Result<(), String> {
     let info = inspect::inspect(&scratch.stores, table).await.map_err(|error| error.to_string())?;
     if scan {
-        let mut head = inspect::head(&scratch.stores, table, usize::MAX >> 2).await.expect("an accepted file can be scanned");
+        let mut head = inspect::head(&scratch.stores, table, usize::MAX >> 2).await.expect("an accepted file should be scannable");
         let mut rows = 0;
-        while let Some(batch) = head.rows.next().await.expect("every value fits the type that was inferred") {
+        while let Some(batch) = head.rows.next().await.expect("every value should fit the inferred type") {
             rows += batch.num_rows() as u64;
         }
-        assert_eq!(rows, info.rows, "the scan returns the rows that were counted");
+        assert_eq!(rows, info.rows, "the scan should return as many rows as schema inference counted");
     }
     Ok(())
 }

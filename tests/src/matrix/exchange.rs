@@ -1,14 +1,15 @@
-//! Rows about reduce-scatter: an owner that is killed in the middle of a step, and a worker that the others cannot reach.
+//! Reduce-scatter fault scenarios: a partition owner that is killed in the middle of a step, and a worker that its
+//! peers cannot reach.
 
 use std::net::TcpListener;
 
 use super::{Case, Figures, Work, same};
 use crate::cluster::{Cluster, Launch, Setup};
 
-/// The warnings that these rows cause.
+/// The warnings that these scenarios cause.
 const EXPECTED_WARNINGS: &[&str] = &[" lost", "computed again", "reduce-scatter failed twice", "disconnected", "shard failed"];
 
-/// Starts three workers that exchange every step.
+/// Starts three workers that use reduce-scatter in every step.
 fn start_cluster(case: &Case, work: &Work) -> Cluster {
     let mut cluster =
         Cluster::start(&case.program, Setup::workers(3).slow().equal().coordinator(&["--reduce-scatter", "always"]));
@@ -17,7 +18,8 @@ fn start_cluster(case: &Case, work: &Work) -> Cluster {
     cluster
 }
 
-/// Starts a fourth worker that advertises another loopback address than it listens on, and returns a listener at that address.
+/// Starts a fourth worker that advertises a different loopback address from the one it listens on. Returns a listener
+/// on the advertised address.
 fn start_misadvertised_worker(cluster: &mut Cluster) -> TcpListener {
     let (decoy, port) = loop {
         let decoy = TcpListener::bind("127.0.0.2:0").unwrap();
@@ -32,7 +34,8 @@ fn start_misadvertised_worker(cluster: &mut Cluster) -> TcpListener {
     decoy
 }
 
-/// Kills an owner with SIGKILL while it is fetching partials. A holder that never answers keeps the step open until then.
+/// Kills a partition owner with SIGKILL while it is fetching partials. A peer that never responds keeps the step open
+/// until then.
 pub fn owner_killed(case: &Case) -> Figures {
     let work = Work::default();
     let (undisturbed, mut cluster) = (work.undisturbed(case), start_cluster(case, &work));
@@ -41,13 +44,13 @@ pub fn owner_killed(case: &Case) -> Figures {
     let job = cluster.submit("job.yaml", &[]);
     let _fetching = cluster.until("an owner to fetch from the fourth worker", |_| decoy.accept().ok());
     cluster.kill_worker(1);
-    // The reason is the loss or another owner's failed read, whichever the coordinator learns first.
+    // The cause is either the lost worker or another owner's failed read, whichever the coordinator learns of first.
     cluster.until("the step to be aborted", |cluster| cluster.log().contains("is computed again").then_some(()));
     cluster.kill_worker(4);
     let shown = cluster.wait_end(&job);
     same(&cluster, &shown, &undisturbed);
     cluster.finish();
-    vec!["an owner was killed in mid-step; the step was repeated, and the model and losses are the undisturbed ones".to_owned()]
+    vec!["an owner was killed in mid-step; the step was repeated, and the model and losses match the baseline".to_owned()]
 }
 
 /// The other workers cannot connect to one worker. The coordinator merges the partials instead.
@@ -60,9 +63,9 @@ pub fn peer_unreachable(case: &Case) -> Figures {
     same(&cluster, &shown, &undisturbed);
     let log = cluster.log();
     assert!(log.contains("the worker at 127.0.0.2:") && log.contains("reduce-scatter failed twice"), "{}", cluster.logs());
-    // Each stage finds the fault out for itself, but only training has enough steps to show the growing pauses.
+    // Each stage detects the fault separately, but only training has enough steps to show the backoff.
     let repeated = log.lines().filter(|line| line.contains("is computed again") && line.contains(r#""phase":"train""#)).count();
     assert!((2..=10).contains(&repeated), "{repeated} steps of training were repeated");
     cluster.finish();
-    vec![format!("{repeated} steps were repeated; the model and losses are the undisturbed ones")]
+    vec![format!("{repeated} steps were repeated; the model and losses match the baseline")]
 }

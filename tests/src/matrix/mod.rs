@@ -1,16 +1,18 @@
-//! The fault matrix: each row is one function, run in a short form by the tests and in a long form by
-//! `cargo run -p sheaf-tests --features tools --bin faults`. A row panics when its promise or its evidence fails; what it
-//! returns are its figures.
+//! The fault matrix: end-to-end fault-injection scenarios on real clusters.
 //!
-//! | file | rows |
+//! Each scenario, or row of the matrix, is one function. The tests run its short form, and `cargo run -p sheaf-tests
+//! --features tools --bin faults` runs its long form. A scenario panics if a guarantee is violated or if the logs show
+//! that the fault had no effect. Otherwise it returns its measurements.
+//!
+//! | File | Scenarios |
 //! |---|---|
-//! | `workers.rs` | 1, 4, 5, 10, 17: workers that are killed, stopped, asked to leave, slow; growth; any number |
-//! | `coordinator.rs` | 3, 13, 15: a coordinator that is killed in every phase, without room, around a checkpoint |
-//! | `storage.rs` | 12, 19: no room to spill; a shard that ends its workers |
-//! | `requests.rs` | 18 and many jobs at once |
-//! | `network.rs` | 8, 9: delay, loss, cuts, one direction |
-//! | `exchange.rs` | reduce-scatter: an owner that is killed in mid-step; a worker that the others cannot reach |
-//! | `prepare.rs` | preparing by SQL: workers and coordinators lost, cancellation, more than fits into memory |
+//! | `workers.rs` | Rows 1, 4, 5, 10 and 17: killed, suspended, drained and slow workers. Also scale-up and cluster sizes |
+//! | `coordinator.rs` | Rows 3, 13 and 15: a crash in every phase, a full disk, crashes during checkpointing |
+//! | `storage.rs` | Rows 12 and 19: a full spill disk, a poison shard |
+//! | `requests.rs` | Row 18: idempotent submission. Also concurrent jobs |
+//! | `network.rs` | Rows 8 and 9: disconnects, one-way partitions, latency and packet loss |
+//! | `exchange.rs` | Reduce-scatter: a partition owner that is killed in mid-step, an unreachable peer |
+//! | `prepare.rs` | The SQL prepare phase: lost workers and coordinators, cancellation, data larger than memory |
 
 pub mod coordinator;
 pub mod exchange;
@@ -31,42 +33,42 @@ use crate::cluster::{Cluster, Job};
 use crate::process::Sheaf;
 use crate::write_parts;
 
-/// How a row is run.
+/// The settings for running a scenario.
 #[derive(Debug, Clone)]
 pub struct Case {
-    /// The program under test.
+    /// The binary under test.
     pub program: PathBuf,
-    /// `None`: the short form. Else the long form, for at least so long.
+    /// The minimum duration of the long form, or `None` for the short form.
     pub long: Option<Duration>,
 }
 
-/// What a row measured, a line each.
+/// The measurements of a scenario, one line of text each.
 pub type Figures = Vec<String>;
 
 impl Case {
-    /// The short form.
+    /// Returns the settings for the short form.
     pub fn short(program: &str) -> Self {
         Self { program: PathBuf::from(program), long: None }
     }
 
-    /// One of two values.
+    /// Returns `short` in the short form and `long` in the long form.
     pub fn pick<T>(&self, short: T, long: T) -> T {
         if self.long.is_some() { long } else { short }
     }
 }
 
-/// A training job over seven uneven files.
+/// A training job over seven Parquet files of uneven size.
 #[derive(Debug, Clone)]
 pub struct Work {
-    /// Rows in all.
+    /// The total number of rows.
     pub rows: usize,
-    /// Rows of a shard.
+    /// The number of rows per shard.
     pub shard_rows: u32,
-    /// Steps of the optimizer at most.
+    /// The maximum number of optimizer iterations.
     pub iterations: u32,
-    /// A thousand hashed columns, so that a checkpoint is an object of its own.
+    /// Adds 4,096 hashed features, so that each checkpoint is large enough to be stored as a separate object.
     pub wide: bool,
-    /// What is added to `prepare`, as `, expression AS name`.
+    /// Additional columns for the `prepare` query, in the form `, expression AS name`.
     pub also: String,
 }
 
@@ -77,12 +79,12 @@ impl Default for Work {
 }
 
 impl Work {
-    /// The same with twice the steps, for what needs some time.
+    /// Returns the default workload with twice as many iterations, for faults that need more time.
     pub fn longer() -> Self {
         Self { iterations: 60, ..Self::default() }
     }
 
-    /// The job file.
+    /// Returns the text of the job file.
     pub fn text(&self) -> String {
         let Self { shard_rows, iterations, also, .. } = self;
         let wide = if self.wide { "  - hash: {columns: city, size: 4096, as: place}\n" } else { "  - one_hot: city\n" };
@@ -109,13 +111,13 @@ publish: {{model: faults}}
         )
     }
 
-    /// Writes data and job file into a folder.
+    /// Writes the data and the job file to a directory.
     pub fn write(&self, folder: &Path) {
         write_parts(&folder.join("data"), 11, self.rows);
         std::fs::write(folder.join("job.yaml"), self.text()).unwrap();
     }
 
-    /// The result of `sheaf run` on one worker, where nothing happens; computed once in a process.
+    /// Returns the result of a fault-free `sheaf run` on one worker. The result is cached for the life of the process.
     pub fn undisturbed(&self, case: &Case) -> Value {
         static KNOWN: Mutex<BTreeMap<String, Value>> = Mutex::new(BTreeMap::new());
         let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -129,22 +131,22 @@ fn run_alone(work: &Work, case: &Case) -> Value {
     work.write(sheaf.folder());
     let result = sheaf.run(&["run", "job.yaml", "--workers", "1", "--threads", "2", "-o", "json", "--quiet"]).succeeded().json();
     let steps = losses(&result).len();
-    assert!(steps > 20, "the job takes {steps} steps; more than 20 are wanted");
+    assert!(steps > 20, "the job took {steps} steps, but the scenarios need more than 20");
     result
 }
 
-/// The model's hash of a result.
+/// Returns the model hash of a job result.
 pub fn hash_of(result: &Value) -> String {
     result["model"]["sha256"].as_str().unwrap_or_else(|| panic!("no model hash in {result:#}")).to_owned()
 }
 
-/// The loss of each step.
+/// Returns the training loss of each step.
 pub fn losses(result: &Value) -> Vec<f64> {
     let losses = result["training"]["loss"].as_array();
     losses.unwrap_or_else(|| panic!("no losses in {result:#}")).iter().filter_map(Value::as_f64).collect()
 }
 
-/// Shards that each worker contributed to training, over all steps, by its number.
+/// Returns the number of shards that each worker computed over all training steps, by worker ID.
 pub fn contributed(result: &Value) -> BTreeMap<u64, u64> {
     let work = result["work"].as_array().and_then(|all| all.iter().find(|w| w["phase"] == "train"));
     let shards = work.map(|w| w["shards"].clone()).unwrap_or_default();
@@ -152,14 +154,14 @@ pub fn contributed(result: &Value) -> BTreeMap<u64, u64> {
     shards.iter().filter_map(|(worker, count)| Some((worker.parse().ok()?, count.as_u64()?))).collect()
 }
 
-/// The end of a job must be that of the undisturbed run: the same model, the same loss in every step.
+/// Asserts that a job produced the same model as the baseline run, with the same loss in every step.
 #[track_caller]
 pub fn same(cluster: &Cluster, shown: &Value, undisturbed: &Value) {
-    assert_eq!(cluster.model_of(shown), hash_of(undisturbed), "the model is another one\n{}", cluster.logs());
-    assert_eq!(losses(&shown["result"]), losses(undisturbed), "the losses are others");
+    assert_eq!(cluster.model_of(shown), hash_of(undisturbed), "the model differs from the baseline\n{}", cluster.logs());
+    assert_eq!(losses(&shown["result"]), losses(undisturbed), "the losses differ from the baseline");
 }
 
-/// Seconds of training per step, from the leader's clock.
+/// Returns the mean duration of a training step in seconds, according to the leader's clock.
 pub fn seconds_per_step(job: &Job) -> f64 {
     let times = job.step_times();
     let (Some(first), Some(last)) = (times.first(), times.last()) else { return f64::NAN };

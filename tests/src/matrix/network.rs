@@ -1,4 +1,5 @@
-//! Rows about the network between a worker and the coordinator: slow and lossy, cut, silent in one direction.
+//! Network fault scenarios between a worker and the coordinator: latency, packet loss, disconnects and one-way
+//! partitions.
 
 use std::time::{Duration, Instant};
 
@@ -7,14 +8,15 @@ use crate::chaos::{Network, Proxy, Throttle};
 use crate::cluster::{Cluster, Job, Launch, PATIENCE, Setup};
 use crate::evidence;
 
-/// What is said about a worker behind a bad network.
+/// The warnings that are expected for a worker with an unreliable network.
 const TROUBLE: &[&str] = &[" lost", "silent", "computed alone", "gave", "disconnected", "not in the cluster", " failed"];
 
-/// How long a part of a second the near worker runs while a network is silent: the job must last, and who waits for
-/// it need not compute all that time.
+/// The run and pause times for throttling the directly connected worker during a partition. Throttling makes the job
+/// outlast the partition without using a full core.
 const TURN: (Duration, Duration) = (Duration::from_millis(30), Duration::from_millis(70));
 
-/// One worker on the coordinator's own network, the others behind proxies of their own.
+/// Starts a cluster with one directly connected worker, and adds `proxies` workers that each connect through their own
+/// proxy.
 fn cluster(case: &Case, work: &Work, setup: Setup, proxies: usize) -> (Cluster, Vec<Proxy>) {
     let mut cluster = Cluster::start(&case.program, setup);
     cluster.announce(TROUBLE);
@@ -27,8 +29,9 @@ fn cluster(case: &Case, work: &Work, setup: Setup, proxies: usize) -> (Cluster, 
     (cluster, proxies)
 }
 
-/// Row 9: delay of 50 ± 25 ms, 5 % and 20 % of what is sent lost. The coordinator would soon give the worker behind
-/// that next to nothing: here it must keep its share.
+/// Row 9: 50 ± 25 ms of latency, with 5% and 20% packet loss.
+///
+/// Speculative execution is off, because the coordinator would otherwise soon assign almost nothing to the slow worker.
 pub fn slow_and_lossy(case: &Case) -> Figures {
     let work = case.pick(Work::default(), Work::longer());
     let undisturbed = work.undisturbed(case);
@@ -46,12 +49,12 @@ pub fn slow_and_lossy(case: &Case) -> Figures {
         let lost = proxies[0].losses().0 - lost_before;
         let shards = contributed(&shown["result"]);
         let all: u64 = shards.values().sum();
-        // Under another number after a lost connection.
+        // The worker gets a higher ID if it has to reconnect.
         let behind: u64 = shards.iter().filter(|(worker, _)| **worker >= number).map(|(_, n)| n).sum();
-        assert!(lost > 0, "no losses: the fault hit nothing");
-        assert!(behind * 4 >= all && behind < all, "{behind} of {all} shards from behind the network: both have a share");
+        assert!(lost > 0, "the fault had no effect: no packets were lost");
+        assert!(behind * 4 >= all && behind < all, "both workers should contribute, but the proxied one computed {behind} of {all} shards");
         figures.push(format!(
-            "{:.0} % loss: {lost} losses, {:.1} s, {behind} of {all} shards from behind it",
+            "{:.0}% loss: {lost} losses, {:.1} s, {behind} of {all} shards from the proxied worker",
             loss * 100.0,
             began.elapsed().as_secs_f64()
         ));
@@ -60,8 +63,10 @@ pub fn slow_and_lossy(case: &Case) -> Figures {
     figures
 }
 
-/// Row 8 for workers: the connection of one is cut, then silent upwards; that of another is silent downwards at the same
-/// time. All heal.
+/// Row 8: disconnects and one-way partitions.
+///
+/// One worker's connection is cut. Then its upstream direction and another worker's downstream direction are blocked at
+/// the same time. All faults are healed afterwards.
 pub fn cut_and_silent(case: &Case) -> Figures {
     let work = case.pick(Work::longer(), Work { iterations: 400, ..Work::default() });
     let undisturbed = work.undisturbed(case);
@@ -75,7 +80,7 @@ pub fn cut_and_silent(case: &Case) -> Figures {
     let silent = |number: usize, what, network| Fault { what, number, proxy: &proxies[number - 2], network: Some(network) };
     let up = Network { mute_up: true, ..Network::default() };
     let down = Network { mute_down: true, ..Network::default() };
-    figures.extend(heal(&mut cluster, &job, &[silent(2, "silent upwards", up), silent(3, "silent downwards", down)]));
+    figures.extend(heal(&mut cluster, &job, &[silent(2, "upstream blocked", up), silent(3, "downstream blocked", down)]));
     drop(slow);
     let shown = cluster.wait_end_for(&job, 5 * PATIENCE);
     same(&cluster, &shown, &undisturbed);
@@ -83,17 +88,17 @@ pub fn cut_and_silent(case: &Case) -> Figures {
     figures
 }
 
-/// What is done to the network of a worker.
+/// A fault in the network of one worker.
 struct Fault<'a> {
     what: &'a str,
     number: usize,
     proxy: &'a Proxy,
-    /// `None`: its connection is cut.
+    /// The conditions to apply, or `None` to cut the connection.
     network: Option<Network>,
 }
 
-/// Does this to the networks at the same time, waits until training goes on and who is silent is given up, heals them,
-/// and waits until all are back.
+/// Injects the faults together, and waits until training continues and the coordinator has dropped the affected
+/// workers. Then heals the network and waits for the workers to rejoin.
 fn heal(cluster: &mut Cluster, job: &Job, faults: &[Fault<'_>]) -> Figures {
     let pids: Vec<u32> = faults.iter().map(|fault| cluster.worker(fault.number).pid()).collect();
     let before: Vec<Vec<u64>> = pids.iter().map(|pid| evidence::numbers_of(&cluster.log(), *pid)).collect();
@@ -104,22 +109,22 @@ fn heal(cluster: &mut Cluster, job: &Job, faults: &[Fault<'_>]) -> Figures {
             Some(network) => fault.proxy.set(network),
         }
     }
-    cluster.until("training to go on", |_| (job.step() >= at + 3).then_some(()));
+    cluster.until("training to continue", |_| (job.step() >= at + 3).then_some(()));
     let gap = began.elapsed();
     for numbers in &before {
-        let number = *numbers.last().expect("it has joined");
+        let number = *numbers.last().expect("the worker has joined");
         cluster.until(&format!("the loss of worker {number}"), |cluster| evidence::is_gone(&cluster.log(), number).then_some(()));
     }
     faults.iter().for_each(|fault| fault.proxy.set(Network::default()));
-    assert!(job.end().is_none(), "the job ended before the network healed: make it longer");
+    assert!(job.end().is_none(), "the job ended before the network healed: increase the number of iterations");
     let mut figures = Figures::new();
     for (fault, (pid, before)) in faults.iter().zip(pids.iter().zip(&before)) {
-        cluster.until("the worker to join again", |cluster| {
+        cluster.until("the worker to rejoin", |cluster| {
             (evidence::numbers_of(&cluster.log(), *pid).len() > before.len()).then_some(())
         });
         let back = began.elapsed();
         figures.push(format!(
-            "{}: three steps on {:.2} s later, joined again after {:.2} s",
+            "{}: three more steps after {:.2} s, rejoined after {:.2} s",
             fault.what,
             gap.as_secs_f64(),
             back.as_secs_f64()

@@ -1,5 +1,5 @@
-//! Rows about preparing rows by SQL: workers and coordinators that are lost in it, a query that is cancelled,
-//! and a join of more than fits into memory.
+//! Fault scenarios for the SQL prepare phase: lost workers and coordinators, query cancellation, and a join that is
+//! larger than memory.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,16 +14,16 @@ use crate::cluster::{Cluster, Job, LOOK, Launch, PATIENCE, Setup};
 use crate::process::Sheaf;
 use crate::shop::{Payloads, Shop};
 
-/// What logs say when a worker or the coordinator is gone.
+/// The warnings that are expected when a worker or the coordinator is lost.
 const LOSSES: &[&str] =
     &[" lost", "computed alone", "gave", "disconnected", "not in the cluster", "shard failed", "is tried again", "query"];
 
-/// Shop whose preparation takes some time, and more of it in the long form.
+/// Returns a shop dataset that takes a while to prepare. It is larger in the long form.
 fn shop(case: &Case) -> Shop {
     case.pick(Shop { customers: 60, orders: 4000, events: 9000 }, Shop { customers: 100, orders: 100_000, events: 120_000 })
 }
 
-/// The model of the shop's job where nothing happens.
+/// Returns the model hash of a fault-free run of the shop job.
 fn undisturbed(case: &Case, shop: Shop) -> String {
     let sheaf = Sheaf::new(&case.program.display().to_string());
     shop.write(&sheaf.folder().join("data"));
@@ -33,7 +33,7 @@ fn undisturbed(case: &Case, shop: Shop) -> String {
     hash_of(&result)
 }
 
-/// A cluster whose workers have a spill folder each, and the shop's job in it.
+/// Starts a cluster in which each worker has its own spill directory, and writes the shop's data and job file.
 fn cluster(case: &Case, workers: usize, setup: Setup, shop: Shop) -> Cluster {
     let mut cluster = Cluster::start(&case.program, setup);
     cluster.announce(LOSSES);
@@ -54,19 +54,19 @@ fn spill_of(cluster: &Cluster, worker: usize) -> std::path::PathBuf {
     cluster.folder().join(format!("spill-{worker}"))
 }
 
-/// The job must have the undisturbed run's model, and every row exactly once: the job itself checks that keys are
-/// unique and how many rows there are.
+/// Asserts that the job produced the baseline model and prepared every row exactly once. The job's own checks verify
+/// that the keys are unique.
 #[track_caller]
 fn same(cluster: &Cluster, shown: &Value, shop: Shop, expected: &str) {
-    assert_eq!(cluster.model_of(shown), expected, "the model is another one\n{}", cluster.logs());
+    assert_eq!(cluster.model_of(shown), expected, "the model differs from the baseline\n{}", cluster.logs());
     assert_eq!(shown["result"]["rows"]["prepared"], shop.events, "{shown:#}");
 }
 
-/// Files of exchanged rows below a folder, with their sizes.
+/// Lists the non-empty shuffle files under a directory, with their sizes.
 fn exchanged(folder: &Path) -> Vec<(std::path::PathBuf, u64)> {
     let mut found = Vec::new();
     let Ok(entries) = std::fs::read_dir(folder) else { return found };
-    // What is swept meanwhile is not there any more.
+    // Ignore errors, because files may be cleaned up concurrently.
     for path in entries.filter_map(Result::ok).map(|entry| entry.path()) {
         if path.is_dir() {
             found.extend(exchanged(&path));
@@ -79,19 +79,19 @@ fn exchanged(folder: &Path) -> Vec<(std::path::PathBuf, u64)> {
     found
 }
 
-/// When a worker is killed.
+/// The point in a query at which a worker is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Moment {
-    /// It works on the query and has written nothing for others.
+    /// The worker is running the query but has not written shuffle data yet.
     Before,
-    /// It has written rows that others are to read.
+    /// The worker has written shuffle data that other workers need.
     After,
 }
 
-/// Jobs in which a moment is waited for: on a busy machine it may pass unseen.
+/// The number of jobs in which to try to hit a kill point. On a busy machine, the test may miss it.
 const TRIES: usize = 5;
 
-/// A worker is killed before, and in another job after, it has written what others are to read.
+/// Kills a worker before it has written shuffle data and, in another job, after it has.
 pub fn killed_around_exchange(case: &Case) -> Figures {
     let shop = shop(case);
     let expected = undisturbed(case, shop);
@@ -102,7 +102,8 @@ pub fn killed_around_exchange(case: &Case) -> Figures {
     figures
 }
 
-/// A worker is killed at a moment of a job, which has the undisturbed model all the same.
+/// Kills a worker at the given point and asserts that the job still produces the baseline model. Returns a line for the
+/// report.
 fn killed_at(cluster: &mut Cluster, moment: Moment, shop: Shop, expected: &str) -> String {
     for _ in 0..TRIES {
         let job = cluster.submit("job.yaml", &[]);
@@ -120,14 +121,15 @@ fn killed_at(cluster: &mut Cluster, moment: Moment, shop: Shop, expected: &str) 
             cluster.wait_joined(worker);
         }
         if let Some((worker, files)) = in_time {
-            let what = if moment == Moment::Before { "before it had written any" } else { "behind its files" };
-            return format!("worker {worker} killed {what} ({files} exchanged files): the undisturbed model");
+            let what = if moment == Moment::Before { "before its shuffle write" } else { "after its shuffle write" };
+            return format!("worker {worker} killed {what} ({files} shuffle files): the model matches the baseline");
         }
     }
-    panic!("in {TRIES} jobs rows were prepared before a worker was killed ({moment:?})\n{}", cluster.logs())
+    panic!("in all {TRIES} jobs, the prepare phase finished before a worker was killed ({moment:?})\n{}", cluster.logs())
 }
 
-/// Waits for the moment, and gives a worker to kill and how many files it has written; `None` if rows are prepared.
+/// Waits until a worker reaches the kill point, and returns its number and its count of shuffle files. Returns `None`
+/// if the prepare phase finishes first.
 fn victim(cluster: &mut Cluster, job: &Job, moment: Moment) -> Option<(usize, usize)> {
     cluster.wait_phase(job, "prepare");
     let idle: Vec<Duration> = (1..=3).map(|worker| cpu_time(cluster.worker(worker).pid())).collect();
@@ -144,8 +146,8 @@ fn victim(cluster: &mut Cluster, job: &Job, moment: Moment) -> Option<(usize, us
     })
 }
 
-/// The coordinator is killed while rows are prepared, twice: as soon as the phase begins, and when rows have been
-/// exchanged.
+/// Kills the coordinator twice during the prepare phase: as soon as the phase starts, and after shuffle data has been
+/// written.
 pub fn coordinator_killed_in_prepare(case: &Case) -> Figures {
     let shop = shop(case);
     let expected = undisturbed(case, shop);
@@ -154,21 +156,21 @@ pub fn coordinator_killed_in_prepare(case: &Case) -> Figures {
     cluster.wait_phase(&job, "prepare");
     cluster.kill_coordinator();
     cluster.start_coordinator();
-    cluster.until("exchanged rows", |cluster| {
-        assert!(!job.left("prepare"), "the rows were prepared before the second kill\n{}", cluster.logs());
+    cluster.until("shuffle files", |cluster| {
+        assert!(!job.left("prepare"), "the prepare phase finished before the second kill\n{}", cluster.logs());
         (1..=2).any(|worker| !exchanged(&spill_of(cluster, worker)).is_empty()).then_some(())
     });
     cluster.kill_coordinator();
-    assert!(!job.left("prepare"), "the rows were prepared before the second kill");
+    assert!(!job.left("prepare"), "the prepare phase finished before the second kill");
     cluster.start_coordinator();
     let shown = cluster.wait_end(&job);
     same(&cluster, &shown, shop, &expected);
     assert_eq!(shown["restarts"], 2, "{shown:#}");
     cluster.finish();
-    vec!["the coordinator was killed twice while rows were prepared: the undisturbed model".to_owned()]
+    vec!["the coordinator was killed twice during the prepare phase: the model matches the baseline".to_owned()]
 }
 
-/// A random worker is killed again and again while rows are prepared: every 10 s in the long form.
+/// Repeatedly kills a random worker during the prepare phase, every 10 s in the long form.
 pub fn killed_while_preparing(case: &Case) -> Figures {
     let shop = shop(case);
     let expected = undisturbed(case, shop);
@@ -179,7 +181,7 @@ pub fn killed_while_preparing(case: &Case) -> Figures {
     let (mut dice, mut kills, began) = (Dice::new(4), 0, Instant::now());
     let mut last = Instant::now();
     while job.end().is_none() {
-        assert!(began.elapsed() < 5 * PATIENCE, "the job does not end under kills\n{}", cluster.logs());
+        assert!(began.elapsed() < 5 * PATIENCE, "the job did not finish while workers were being killed\n{}", cluster.logs());
         cluster.tend();
         if last.elapsed() >= every && job.entered("prepare") && !job.left("prepare") {
             let worker = 1 + dice.roll(3);
@@ -192,28 +194,29 @@ pub fn killed_while_preparing(case: &Case) -> Figures {
     }
     let shown = cluster.show(&job);
     same(&cluster, &shown, shop, &expected);
-    assert!(kills >= least, "only {kills} workers were killed while rows were prepared: make it longer");
+    assert!(kills >= least, "only {kills} workers were killed during the prepare phase: increase the data size");
     let seconds =
         shown["result"]["phases"].as_array().and_then(|all| all.iter().find(|p| p["name"] == "prepare")?["seconds"].as_f64());
     cluster.finish();
     vec![format!(
-        "{kills} workers killed in {:.1} s of preparing: {} rows, each once, the undisturbed model",
+        "{kills} workers killed in a prepare phase of {:.1} s: {} rows, no duplicates, the model matches the baseline",
         seconds.unwrap_or(f64::NAN),
         shop.events
     )]
 }
 
-/// The longest from a cancellation until the workers do nothing any more, on a machine that does nothing else (long form).
+/// The maximum time from a cancellation until the workers are idle. Only the long form checks it, because it assumes an
+/// otherwise idle machine.
 const STOPPED: Duration = Duration::from_secs(2);
-/// What the workers compute before a query is cancelled.
+/// The CPU time that the workers spend on a query before it is canceled.
 const COMPUTED: Duration = Duration::from_secs(4);
-/// Memory that may stay with a worker when a query is gone.
+/// The memory that the workers may retain in total after a query has been canceled.
 const KEPT: u64 = 64 << 20;
-/// A query that counts for hours, and holds more and more meanwhile.
+/// A query that would run for hours, with growing memory usage.
 const ENDLESS: &str = "SELECT count(*) AS groups FROM \
     (SELECT a.event_id * 1000000 + b.event_id AS pair, count(*) AS n FROM events AS a CROSS JOIN events AS b GROUP BY 1) AS pairs";
 
-/// A query that would count for hours is cancelled: as a job by `jobs cancel`, and under `sheaf sql` by Ctrl-C.
+/// Cancels a query that would run for hours: first a job with `jobs cancel`, then `sheaf sql` with Ctrl-C.
 pub fn cancelled(case: &Case) -> Figures {
     let mut cluster = cluster(case, 2, Setup::workers(0), Shop { customers: 100, orders: 10, events: 200_000 });
     cluster.announce(&["cancel"]);
@@ -230,7 +233,7 @@ pub fn cancelled(case: &Case) -> Figures {
     let quiet = until_quiet(case, &mut cluster, &pids, asked);
     let left = until_returned(&mut cluster, &pids, &before);
     assert_eq!(cluster.wait_end(&job)["state"], "cancelled");
-    figures.push(format!("a job: workers quiet {quiet:.2} s after `jobs cancel`; {held} MiB held before, {left} MiB after"));
+    figures.push(format!("a job: workers idle {quiet:.2} s after `jobs cancel`; {held} MiB held before, {left} MiB after"));
 
     let tables = format!("events={}", cluster.folder().join("data/events").display());
     let mut client = cluster.command(&["sql", ENDLESS, "--table", &tables, "-o", "csv"]);
@@ -242,17 +245,17 @@ pub fn cancelled(case: &Case) -> Figures {
     let quiet = until_quiet(case, &mut cluster, &pids, asked);
     let left = until_returned(&mut cluster, &pids, &before);
     assert_eq!(client.0.wait().unwrap().code(), Some(130));
-    figures.push(format!("`sheaf sql`: workers quiet {quiet:.2} s after Ctrl-C; {held} MiB held before, {left} MiB after"));
+    figures.push(format!("`sheaf sql`: workers idle {quiet:.2} s after Ctrl-C; {held} MiB held before, {left} MiB after"));
     cluster.finish();
     figures
 }
 
-/// A process that is ended whatever happens.
+/// A child process that is killed when dropped.
 struct Ended(std::process::Child);
 
 impl Drop for Ended {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -262,25 +265,26 @@ fn mib(bytes: u64) -> u64 {
     bytes >> 20
 }
 
-/// Memory that the workers hold above what they held at first.
+/// Returns the total growth in the workers' memory since `before` was measured, in bytes.
 fn above(pids: &[u32], before: &[u64]) -> u64 {
     pids.iter().zip(before).map(|(pid, before)| anonymous_memory(*pid).saturating_sub(*before)).sum()
 }
 
-/// Waits until the workers have computed for some seconds; gives the memory that they hold then, in MiB.
+/// Waits until the workers have used [`CPU_TIME_BEFORE_CANCEL`], and returns their memory growth in MiB.
 fn grown(cluster: &mut Cluster, pids: &[u32], before: &[u64]) -> u64 {
     let taken = |pids: &[u32]| -> Duration { pids.iter().map(|pid| cpu_time(*pid)).sum() };
     let from = taken(pids);
     mib(cluster.until("the workers to compute", |_| (taken(pids) - from > COMPUTED).then(|| above(pids, before))))
 }
 
-/// Waits until the workers take less than a fifth of a core for a fifth of a second; gives the time at which that began.
+/// Waits until the workers use at most 20% of a core for 200 ms. Returns the seconds from `canceled_at` to the start of
+/// that window.
 #[track_caller]
 fn until_quiet(case: &Case, cluster: &mut Cluster, pids: &[u32], asked: Instant) -> f64 {
     let span = Duration::from_millis(200);
     let taken = |pids: &[u32]| -> Duration { pids.iter().map(|pid| cpu_time(*pid)).sum() };
     let (mut began, mut from) = (Instant::now(), taken(pids));
-    cluster.until("the workers to be quiet", |_| {
+    cluster.until("the workers to become idle", |_| {
         let (now, elapsed) = (taken(pids), began.elapsed());
         if now - from > span / 5 {
             (began, from) = (Instant::now(), now);
@@ -288,25 +292,26 @@ fn until_quiet(case: &Case, cluster: &mut Cluster, pids: &[u32], asked: Instant)
         (elapsed >= span && now - from <= span / 5).then_some(())
     });
     let quiet = began.duration_since(asked);
-    assert!(case.long.is_none() || quiet < STOPPED, "the workers were quiet {quiet:?} after they were to stop");
+    assert!(case.long.is_none() || quiet < STOPPED, "the workers only became idle {quiet:?} after the cancellation");
     quiet.as_secs_f64()
 }
 
-/// Waits until the workers have given memory back; gives what is left of it in MiB.
+/// Waits until the workers have released their memory, and returns the remaining growth in MiB.
 fn until_returned(cluster: &mut Cluster, pids: &[u32], before: &[u64]) -> u64 {
-    mib(cluster.until("memory to be given back", |_| {
+    mib(cluster.until("memory to be released", |_| {
         let left = above(pids, before);
         (left < KEPT).then_some(left)
     }))
 }
 
-/// A join of four times the workers' memory, which is all that they may take: a worker that takes more is ended by
-/// its control group (long form), or seen (short form).
+/// Runs a join over four times as much data as the workers have memory.
+///
+/// In the long form, a cgroup kills a worker that exceeds its limit. The short form only samples the memory usage.
 pub fn larger_than_memory(case: &Case) -> Figures {
     let memory: u64 = case.pick(64 << 20, 512 << 20);
     let overhead: u64 = case.pick(192 << 20, 128 << 20);
     let payloads = Payloads::of_bytes(4 * 2 * memory);
-    // Before the cluster, so that it goes after the processes in it.
+    // Declared before the cluster, so that the cgroups are dropped after their processes.
     let cages: Vec<Cage> = (0..2).filter_map(|_| case.long.map(|_| Cage::new(memory + overhead))).collect();
     let mut cluster = Cluster::start(&case.program, Setup::workers(0));
     cluster.announce(LOSSES);
@@ -325,17 +330,17 @@ pub fn larger_than_memory(case: &Case) -> Figures {
     let began = Instant::now();
     let job = cluster.submit("job.yaml", &[]);
     let mut most = 0;
-    cluster.until_within("the job's end", 5 * PATIENCE, |_| {
+    cluster.until_within("the job to end", 5 * PATIENCE, |_| {
         most = pids.iter().map(|pid| anonymous_memory(*pid)).max().unwrap_or(0).max(most);
         job.end()
     });
     let shown = cluster.show(&job);
     assert_eq!(shown["state"], "succeeded", "{shown:#}\n{}", cluster.logs());
     assert_eq!(shown["result"]["rows"]["prepared"], payloads.rows, "{shown:#}");
-    assert!(most <= memory + overhead, "a worker took {} MiB of {} MiB and {} MiB", mib(most), mib(memory), mib(overhead));
+    assert!(most <= memory + overhead, "a worker used {} MiB, more than its limit of {} MiB plus {} MiB of overhead", mib(most), mib(memory), mib(overhead));
     cluster.finish();
     vec![format!(
-        "{} MiB joined on two workers of {} MiB in {:.1} s; at most {} MiB in one of them",
+        "{} MiB joined on two workers of {} MiB in {:.1} s; peak memory per worker {} MiB",
         mib(payloads.bytes()),
         mib(memory),
         began.elapsed().as_secs_f64(),

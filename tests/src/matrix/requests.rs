@@ -1,4 +1,4 @@
-//! Rows about what people ask: one submit many times over, many jobs at once.
+//! Job submission scenarios: idempotent submission and concurrent jobs.
 
 use std::collections::BTreeSet;
 use std::process::{Child, Stdio};
@@ -12,13 +12,14 @@ use tokio::sync::Barrier;
 use super::{Case, Figures, Work, same};
 use crate::cluster::{Cluster, Job, Setup};
 
-/// Programs that submit at the same time.
+/// The number of `sheaf submit` processes that run concurrently.
 const AT_ONCE: usize = 8;
 
-/// Calls that share a connection.
+/// The number of gRPC calls that share a connection.
 const CALLS: usize = 10;
 
-/// Row 18: the same submit a thousand times, one after the other and all at once: one job each time.
+/// Row 18: submits a job up to 1,000 times with one idempotency key, first through the CLI and then through
+/// simultaneous gRPC calls. Each key must create exactly one job.
 pub fn repeated_submit(case: &Case) -> Figures {
     let work = Work::default();
     let undisturbed = work.undisturbed(case);
@@ -41,14 +42,14 @@ pub fn repeated_submit(case: &Case) -> Figures {
         fresh += usize::from(accepted["fresh"] == true);
     }
     let took = began.elapsed().as_secs_f64();
-    assert_eq!((ids.len(), fresh), (1, 1), "one key, one job: {ids:?}");
+    assert_eq!((ids.len(), fresh), (1, 1), "one key should create exactly one job: {ids:?}");
     assert_eq!(cluster.list().len(), 1);
     let (calls, began) = (case.pick(100, 1000), Instant::now());
     let answers = submit_at_once(&cluster, "two", calls);
     let at_once = began.elapsed().as_secs_f64();
     let second: BTreeSet<&str> = answers.iter().map(|(id, _)| id.as_str()).collect();
     let fresh = answers.iter().filter(|(_, fresh)| *fresh).count();
-    assert_eq!((answers.len(), second.len(), fresh), (calls, 1, 1), "one key, one job: {second:?}");
+    assert_eq!((answers.len(), second.len(), fresh), (calls, 1, 1), "one key should create exactly one job: {second:?}");
     assert_eq!(cluster.list().len(), 2);
     for id in ids.iter().map(String::as_str).chain(second) {
         let job = cluster.follow(id);
@@ -58,13 +59,13 @@ pub fn repeated_submit(case: &Case) -> Figures {
     cluster.finish();
     let connections = calls.div_ceil(CALLS);
     vec![
-        format!("{times} submits under one key, {AT_ONCE} programs at once, in {took:.1} s: one job"),
-        format!("{calls} submits under another, all at the same time over {connections} connections, in {at_once:.2} s: one job"),
+        format!("{times} submissions with one key from {AT_ONCE} concurrent processes in {took:.1} s: one job"),
+        format!("{calls} simultaneous submissions with another key over {connections} connections in {at_once:.2} s: one job"),
     ]
 }
 
-/// Calls `SubmitJob` so many times under one key: every call is made before any is waited for. Gives the job
-/// that each was told, and whether it was new.
+/// Makes `calls` simultaneous `SubmitJob` calls with one idempotency key. Returns the job ID from each response, and
+/// whether that call created the job.
 fn submit_at_once(cluster: &Cluster, key: &str, calls: usize) -> Vec<(String, bool)> {
     let (place, order) = (cluster.place(), cluster.order("job.yaml"));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
@@ -92,23 +93,26 @@ fn submit_at_once(cluster: &Cluster, key: &str, calls: usize) -> Vec<(String, bo
     })
 }
 
-/// Six jobs in two namespaces on two workers, two at a time: fair shares, reasons, models.
+/// Runs six jobs from two namespaces on two workers, two jobs at a time. Checks fair sharing between the namespaces,
+/// the reasons that queued jobs report, and the models.
 pub fn many_jobs(case: &Case) -> Figures {
     let work = case.pick(Work::default(), Work { rows: 20_000, iterations: 2000, ..Work::default() });
     let undisturbed = work.undisturbed(case);
-    // No worker yet: the first two jobs hold the slots until all are there and were listed.
+    // Start without workers, so that the first two jobs occupy both slots until all jobs have been submitted and
+    // listed.
     let setup = Setup::workers(0).coordinator(&["--running-jobs", "2"]);
     let mut cluster = Cluster::start(&case.program, setup);
     work.write(cluster.folder());
-    // Four of the first namespace before two of the second: by age alone the second would wait for all four.
+    // Submit four `red` jobs before two `blue` ones. With first-in, first-out scheduling, `blue` would wait for all
+    // four.
     let namespaces = ["red", "red", "red", "red", "blue", "blue"];
     let jobs: Vec<(&str, Job)> =
         namespaces.iter().map(|name| (*name, cluster.submit("job.yaml", &["--namespace", name, "--quiet"]))).collect();
     let listed = cluster.list();
     let queued: Vec<&Value> = listed.iter().filter(|job| job["state"] == "queued").collect();
-    assert_eq!(queued.len(), 4, "two of six jobs hold the slots: {listed:#?}");
+    assert_eq!(queued.len(), 4, "two of the six jobs should be running: {listed:#?}");
     let reasons: BTreeSet<String> = queued.iter().map(|job| job["waiting"].as_str().unwrap_or_default().to_owned()).collect();
-    assert!(reasons.iter().all(|why| !why.is_empty()), "a queued job does not say why it waits: {queued:#?}");
+    assert!(reasons.iter().all(|why| !why.is_empty()), "a queued job does not report why it is waiting: {queued:#?}");
     (1..=2).for_each(|number| cluster.start_worker(number));
     let mut starts = Vec::new();
     for (namespace, job) in &jobs {
@@ -118,7 +122,7 @@ pub fn many_jobs(case: &Case) -> Figures {
     }
     starts.sort_unstable();
     let order: Vec<&str> = starts.iter().map(|(_, namespace)| *namespace).collect();
-    assert!(order[..4].contains(&"blue"), "the second namespace got no share among the first four: {order:?}");
+    assert!(order[..4].contains(&"blue"), "none of the first four jobs belongs to the second namespace: {order:?}");
     cluster.finish();
     vec![
         format!("started in this order: {}", order.join(", ")),

@@ -1,4 +1,4 @@
-//! Rows about what workers store and read: no room to spill, and a shard whose rows end whoever reads them.
+//! Worker storage fault scenarios: a full spill disk, and a poison shard that crashes every worker that reads it.
 
 use std::fs::File;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::cluster::{Cluster, Launch, Setup};
 use crate::data::Rows;
 use crate::evidence::of_kind;
 
-/// Row 12: the spill folder of one worker is full.
+/// Row 12: the spill disk of one worker is full.
 pub fn spill_without_room(case: &Case) -> Figures {
     let work = Work { rows: 20_000, ..Work::default() };
     let undisturbed = work.undisturbed(case);
@@ -32,29 +32,29 @@ pub fn spill_without_room(case: &Case) -> Figures {
     let shown = cluster.wait_end(&job);
     let said = cluster.worker(2).text();
     let full = said.lines().find(|line| line.contains("No space left"));
-    let full = full.unwrap_or_else(|| panic!("the disk was never full for worker 2: the fault hit nothing:\n{said}")).to_owned();
+    let full = full.unwrap_or_else(|| panic!("the fault had no effect: worker 2 never found its disk full:\n{said}")).to_owned();
     same(&cluster, &shown, &undisturbed);
     let files: Vec<String> = disk.files().into_iter().filter(|name| !name.ends_with("/filler")).collect();
     let partial: Vec<&String> = files.iter().filter(|name| name.ends_with(".tmp")).collect();
-    assert!(partial.is_empty(), "partial files are left: {partial:?}");
+    assert!(partial.is_empty(), "partially written files remain: {partial:?}");
     let [aside, retried] = ["set aside", "retried"].map(|what| of_kind(&cluster.log(), &job.id, what).len());
-    // It gives back the rest of the order that failed.
-    assert!(aside == 1 && retried <= 1, "a worker without room was set aside {aside} times, and asked again {retried} times");
+    // The worker returns the rest of the failed assignment, so at most one retry is expected.
+    assert!(aside == 1 && retried <= 1, "the worker with the full disk was excluded {aside} times and retried {retried} times");
     let own = contributed(&shown["result"]).get(&number).copied().unwrap_or(0);
     cluster.finish();
-    vec![format!("worker 2 said: {full}"), format!("it was set aside, having done {own} shards of training; no partial file")]
+    vec![format!("worker 2 logged: {full}"), format!("it was excluded after computing {own} training shards; no partially written files remain")]
 }
 
-/// Bytes of each text in the poisoned row group.
+/// The size of each string in the poisoned row group.
 const HUGE: usize = 128 << 10;
 
-/// Rows of the poisoned row group: decoded they take 1 GiB, stored a few hundred bytes.
+/// The number of rows in the poisoned row group. They take 1 GiB when decoded, but their strings are stored only once.
 const POISONED: usize = 8192;
 
-/// What a worker may map: enough for everything but the poison.
+/// The virtual memory limit of a worker. It is enough for everything except the poisoned row group.
 const ADDRESS_SPACE: u64 = 1 << 30;
 
-/// Row 19: a row group whose strings are huge once decoded ends every worker that reads it.
+/// Row 19: a poison shard. Its strings are so large when decoded that it crashes every worker that reads it.
 pub fn poison(case: &Case) -> Figures {
     let work = Work { iterations: case.pick(30, 400), ..Work::default() };
     let undisturbed = work.undisturbed(case);
@@ -75,8 +75,8 @@ pub fn poison(case: &Case) -> Figures {
     let error = shown["error"].as_str().unwrap_or_default().to_owned();
     assert!(error.contains("shard"), "the error does not name the shard: {error}");
     assert!(error.contains(&file), "the error does not name the file {file}: {error}");
-    // The coordinator sees a connection close before the process can be waited for.
-    let aborted = cluster.until("three workers to end by the failed allocation", |cluster| {
+    // The coordinator may see the connection close before the process's exit status is available.
+    let aborted = cluster.until("three workers to abort on the failed allocation", |cluster| {
         let endings = (1..=3).flat_map(|number| cluster.endings(number));
         Some(endings.filter(|ending| ending.contains("signal 6")).count()).filter(|aborted| *aborted >= 3)
     });
@@ -84,12 +84,13 @@ pub fn poison(case: &Case) -> Figures {
     same(&cluster, &shown, &undisturbed);
     cluster.finish();
     vec![
-        format!("{aborted} workers ended by the allocation; the job failed: {error}"),
-        "the other job has the undisturbed model".into(),
+        format!("{aborted} workers aborted on the allocation; the job failed: {error}"),
+        "the other job's model matches the baseline".into(),
     ]
 }
 
-/// Every shard is a row group of its own file but one; `note` is read because a feature counts its letters.
+/// The job that reads the poison shard. Each shard is one file with one row group. The query takes the length of
+/// `note`, which forces that column to be decoded.
 const POISON: &str = "version: 1
 name: poison
 shard_rows: 8192
@@ -101,7 +102,8 @@ train: {algorithm: logistic_regression, solver: lbfgs, l2: 0.01}
 publish: {model: poison}
 ";
 
-/// Writes three files; in the last one a text stands in every row that is stored once. Gives that file's name.
+/// Writes three files and returns the name of the last one, in which every row refers to the same huge
+/// dictionary-encoded string.
 fn write_poison(folder: &Path) -> String {
     std::fs::create_dir_all(folder).unwrap();
     let mut rows = Rows::new(7);
@@ -115,7 +117,7 @@ fn write_poison(folder: &Path) -> String {
         let columns = [("id", column("id")), ("amount", column("amount")), ("note", note), ("label", column("label"))];
         let batch = RecordBatch::try_from_iter(columns).unwrap();
         let file = File::create(folder.join(format!("part-{index}.parquet"))).unwrap();
-        // Without the Arrow schema readers take the column as plain text.
+        // Without the Arrow schema, readers decode the column as plain strings instead of a dictionary.
         let options = ArrowWriterOptions::new().with_skip_arrow_metadata(true);
         let mut writer = ArrowWriter::try_new_with_options(file, batch.schema(), options).unwrap();
         writer.write(&batch).unwrap();

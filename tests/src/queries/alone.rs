@@ -1,5 +1,6 @@
-//! The engine as `sheaf data head --after prepare` has it: our planner and our rules, in this process alone. What a
-//! preview shows has to be what a job trains on.
+//! In-process query runner with Sheaf's planner and optimizer rules, as `sheaf data head --after prepare` uses them.
+//!
+//! It is tested separately from the cluster because a preview must show the same rows that a job trains on.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -13,7 +14,7 @@ use super::answer::Answer;
 use super::asked::{Answers, NoAnswer, refusal};
 use super::plain;
 
-/// Sessions over folders of tables, of which the latest is kept.
+/// Runs queries in this process. The session for the most recently used table directory is cached.
 pub struct Alone {
     runtime: Runtime,
     latest: Mutex<Option<(PathBuf, Arc<Local>)>>,
@@ -21,7 +22,7 @@ pub struct Alone {
 
 impl Default for Alone {
     fn default() -> Self {
-        // What is planned without optimisation by the compiler needs more stack.
+        // Planning needs a larger stack in unoptimized builds.
         let threads = tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_stack_size(16 << 20).build();
         Self { runtime: threads.unwrap(), latest: Mutex::new(None) }
     }
@@ -54,7 +55,7 @@ impl Answers for Alone {
     }
 }
 
-/// The files of a table in their order.
+/// Returns the files of a table, sorted by name.
 fn files(folder: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(folder).unwrap();
     let mut files: Vec<String> = entries.map(|entry| entry.unwrap().path().display().to_string()).collect();

@@ -1,5 +1,7 @@
-//! Answers and their comparison: rows as multisets, or in order where that is part of the answer; floats to a
-//! relative 1e-9, everything else exactly, column names and types included.
+//! Query result sets and their comparison.
+//!
+//! Rows are compared as multisets, or in order if the query specifies one. Floats must agree within a relative
+//! tolerance of 1e-9. All other values, the column names and the column types must match exactly.
 
 use std::cmp::Ordering;
 use std::fmt::Write as _;
@@ -12,34 +14,34 @@ use arrow::datatypes::{DataType, Float64Type};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 
-/// The largest relative difference of equal floats.
+/// The relative tolerance for comparing floats.
 pub const TOLERANCE: f64 = 1e-9;
 
-/// Rows that a comparison shows of each kind of difference.
+/// The maximum number of differing rows in a report.
 const SHOWN: usize = 5;
 
-/// What a statement gave.
+/// The result of a query.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Answer {
-    /// Name and type of each column; the ways to hold text are one type.
+    /// The name and type of each column. All Arrow string types have the same type name.
     pub columns: Vec<(String, String)>,
-    /// Rows in the order in which they came.
+    /// The rows, in the order in which they were returned.
     pub rows: Vec<Vec<Cell>>,
 }
 
-/// One value.
+/// One value of a result set.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Cell {
-    /// No value.
+    /// SQL `NULL`.
     Null,
     /// A float.
     Float(f64),
-    /// Anything else, written out in full.
+    /// A value of any other type, formatted as a string.
     Text(String),
 }
 
 impl Cell {
-    /// Place among the values of a column that decides before floats do.
+    /// Returns a sort key under which all floats are equal.
     fn kind(&self) -> (u8, &str) {
         match self {
             Cell::Null => (0, ""),
@@ -64,26 +66,26 @@ impl Cell {
     }
 }
 
-/// Whether two floats are the same but for the order in which they were summed up.
+/// Returns whether two floats are equal within [`TOLERANCE`], which allows for different summation orders.
 fn close(a: f64, b: f64) -> bool {
     a == b || (a.is_nan() && b.is_nan()) || (a - b).abs() <= TOLERANCE * a.abs().max(b.abs())
 }
 
 impl Answer {
-    /// The rows of batches of one schema.
+    /// Converts record batches that share a schema.
     ///
     /// # Panics
-    /// If there is no batch: also an empty answer has columns.
+    /// If there are no batches. Even an empty result needs one for its schema.
     pub fn of(batches: &[RecordBatch]) -> Self {
-        let schema = batches.first().expect("an answer has at least one batch").schema();
+        let schema = batches.first().expect("a result should have at least one batch").schema();
         let columns = schema.fields().iter().map(|f| (f.name().clone(), type_name(f.data_type()))).collect();
         let rows = batches.iter().flat_map(rows_of).collect();
         Self { columns, rows }
     }
 
-    /// The rows of a Parquet file.
+    /// Reads a result set from a Parquet file.
     pub fn read_parquet(path: &Path) -> Result<Self, String> {
-        let wrong = |e: &dyn std::fmt::Display| format!("read {}: {e}", path.display());
+        let wrong = |e: &dyn std::fmt::Display| format!("failed to read {}: {e}", path.display());
         let file = File::open(path).map_err(|e| wrong(&e))?;
         let builder = ParquetRecordBatchReaderBuilder::try_new(file).map_err(|e| wrong(&e))?;
         let empty = RecordBatch::new_empty(builder.schema().clone());
@@ -95,13 +97,13 @@ impl Answer {
         Ok(Self::of(&batches))
     }
 
-    /// Compares with what came instead of this.
+    /// Compares this expected result with the actual result `other`.
     ///
     /// # Errors
-    /// What differs, for people: columns, numbers of rows, and the first rows that are not the same.
+    /// Returns a description of the differences: the columns, or the row counts and the first differing rows.
     pub fn compare(&self, other: &Answer, ordered: bool) -> Result<(), String> {
         if self.columns != other.columns {
-            return Err(format!("other columns\n  expected {:?}\n  got      {:?}", self.columns, other.columns));
+            return Err(format!("columns differ\n  expected {:?}\n  got      {:?}", self.columns, other.columns));
         }
         let mut found = Differences::default();
         if ordered {
@@ -140,8 +142,10 @@ fn type_name(of: &DataType) -> String {
     }
 }
 
-/// Rows by everything but floats, then by floats: equal rows of two answers stand at the same place unless sums
-/// that are equal to rounding order rows that are otherwise the same.
+/// Sorts rows by their non-float values first and their floats last.
+///
+/// Matching rows of two results then have the same position, unless rows differ only in floats that are equal up to
+/// rounding.
 fn sorted(rows: &[Vec<Cell>]) -> Vec<&Vec<Cell>> {
     let mut rows: Vec<&Vec<Cell>> = rows.iter().collect();
     rows.sort_by(|a, b| order(a, b).then_with(|| order_floats(a, b)));
@@ -164,7 +168,7 @@ fn same(a: &[Cell], b: &[Cell]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.matches(b))
 }
 
-/// Rows that are not the same.
+/// Counts the differing rows and keeps descriptions of the first few.
 #[derive(Debug, Default)]
 struct Differences {
     count: usize,
@@ -185,12 +189,13 @@ impl Differences {
                 (Some(a), Some(b)) if same(a, b) => {}
                 (Some(a), Some(b)) => self.add(|| format!("row {row}:\n{}", pair(a, b))),
                 (Some(a), None) => self.add(|| format!("row {row} is missing: {}", show(a))),
-                (None, Some(b)) => self.add(|| format!("row {row} is too much: {}", show(b))),
+                (None, Some(b)) => self.add(|| format!("row {row} is unexpected: {}", show(b))),
                 (None, None) => {}
             }
         }
     }
 
+    /// Compares two sorted lists of rows by merging them.
     fn as_sets(&mut self, expected: Vec<&Vec<Cell>>, got: Vec<&Vec<Cell>>) {
         let (mut expected, mut got) = (expected.into_iter().peekable(), got.into_iter().peekable());
         loop {
@@ -204,10 +209,10 @@ impl Differences {
             let b = if order.is_ge() { got.next() } else { None };
             match (a, b) {
                 (Some(a), Some(b)) if same(a, b) => {}
-                (Some(a), Some(b)) => self.add(|| format!("other floats:\n{}", pair(a, b))),
+                (Some(a), Some(b)) => self.add(|| format!("floats differ:\n{}", pair(a, b))),
                 (Some(a), None) => self.add(|| format!("missing: {}", show(a))),
-                (None, Some(b)) => self.add(|| format!("too much: {}", show(b))),
-                (None, None) => unreachable!("one of the two goes on"),
+                (None, Some(b)) => self.add(|| format!("unexpected: {}", show(b))),
+                (None, None) => unreachable!("at least one side has a row left"),
             }
         }
     }
@@ -231,7 +236,7 @@ fn show(row: &[Cell]) -> String {
     row.iter().map(Cell::show).collect::<Vec<_>>().join(" | ")
 }
 
-/// Two rows below each other, with a mark at each value that differs.
+/// Formats the expected row above the actual row, and marks each value that differs.
 fn pair(a: &[Cell], b: &[Cell]) -> String {
     let mark = |(a, b): (&Cell, &Cell)| if a.matches(b) { b.show() } else { format!("»{}«", b.show()) };
     let marked: Vec<String> = a.iter().zip(b).map(mark).collect();
@@ -262,14 +267,14 @@ mod tests {
         let text = a.compare(&answer(&[(Some("u"), 1e10 + 100.0), (Some("v"), f64::NAN)]), false).unwrap_err();
         assert!(text.contains("1 rows differ") && text.contains("»10000000100.0«"), "{text}");
         let null = a.compare(&answer(&[(None, 1e10), (Some("v"), f64::NAN)]), false).unwrap_err();
-        assert!(null.contains("missing: u") && null.contains("too much: null"), "{null}");
+        assert!(null.contains("missing: u") && null.contains("unexpected: null"), "{null}");
     }
 
     #[test]
     fn a_row_too_often_or_too_seldom_is_found() {
         let (once, twice) = (answer(&[(Some("u"), 1.0)]), answer(&[(Some("u"), 1.0), (Some("u"), 1.0)]));
         for ordered in [false, true] {
-            assert!(once.compare(&twice, ordered).unwrap_err().contains("too much"));
+            assert!(once.compare(&twice, ordered).unwrap_err().contains("unexpected"));
             assert!(twice.compare(&once, ordered).unwrap_err().contains("missing"));
         }
     }
@@ -278,6 +283,6 @@ mod tests {
     fn columns_are_compared_by_name_and_type() {
         let (a, mut b) = (answer(&[]), answer(&[]));
         b.columns[1].1 = "Int64".into();
-        assert!(a.compare(&b, false).unwrap_err().contains("other columns"));
+        assert!(a.compare(&b, false).unwrap_err().contains("columns differ"));
     }
 }

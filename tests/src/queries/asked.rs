@@ -1,4 +1,4 @@
-//! A cluster that is asked over the wire as `sheaf sql` asks it: one connection for all statements, from any thread.
+//! The [`QueryRunner`] trait, and its implementation that queries a cluster over gRPC as `sheaf sql` does.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,32 +18,32 @@ use crate::Cluster;
 /// The time after which a statement counts as hung. A plan of 30 stages takes a debug build over 20 s on a busy machine.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Why there are no rows.
+/// The reason why a query returned no result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NoAnswer {
-    /// The cluster says what it has against the statement.
+    /// Sheaf rejected the statement with a user-facing error.
     Refused(String),
-    /// It did not get along with a statement that it had taken.
+    /// The query failed with an internal error or timed out.
     Failed(String),
 }
 
-/// Someone who is asked.
+/// A system under test that can run queries.
 pub trait Answers: Sync {
-    /// The answer to a statement over the tables of a folder.
+    /// Runs a statement over the tables in a directory.
     ///
     /// # Errors
-    /// Why there is none.
+    /// If the statement is rejected or fails.
     fn answer(&self, folder: &Path, sql: &str) -> Result<Answer, NoAnswer>;
 }
 
-/// A connection to a running cluster.
+/// Runs queries on a cluster. All threads share one connection.
 pub struct Asked {
     runtime: Runtime,
     client: QueryClient,
 }
 
 impl Asked {
-    /// Connects.
+    /// Connects to the cluster's query service.
     pub fn connect(cluster: &Cluster) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let client = runtime.block_on(connect_to_ask(&cluster.place())).unwrap();
@@ -63,14 +63,14 @@ impl Asked {
                         let hint = Some(error.hint).filter(|hint| !hint.is_empty());
                         return Err(refusal(&JobError { hint, ..JobError::at(path, message) }.to_string()));
                     }
-                    let schema = decoder.schema().ok_or_else(|| failed(&"an answer without columns"))?;
+                    let schema = decoder.schema().ok_or_else(|| failed(&"the response has no schema"))?;
                     batches.push(RecordBatch::new_empty(schema));
                     return Ok(Answer::of(&batches));
                 }
                 Some(Part::Progress(_) | Part::Plan(_)) | None => {}
             }
         }
-        Err(failed(&"the answer has no end"))
+        Err(failed(&"the query did not finish: the response stream has no final message"))
     }
 }
 
@@ -83,13 +83,13 @@ impl Answers for Asked {
         let tables: Vec<Table> = plain::names(folder).into_iter().filter(|name| sql.contains(name)).map(table).collect();
         let tables = serde_json::to_string(&tables).unwrap();
         let request = RunQueryRequest { sql: sql.to_owned(), tables, params: "{}".to_owned(), ..RunQueryRequest::default() };
-        // A call that is dropped cancels its query.
+        // Dropping the call cancels its query.
         let answer = async { tokio::time::timeout(LIMIT, self.ask(request)).await };
-        self.runtime.block_on(answer).unwrap_or_else(|_| Err(NoAnswer::Failed(format!("no end within {LIMIT:?}"))))
+        self.runtime.block_on(answer).unwrap_or_else(|_| Err(NoAnswer::Failed(format!("the query did not finish within {LIMIT:?}"))))
     }
 }
 
-/// What a refusal that is for people never says.
+/// Substrings that indicate an internal error. A user-facing error never contains them.
 const INSIDES: &[&str] = &[
     "internal error",
     "Internal error",
@@ -103,7 +103,7 @@ const INSIDES: &[&str] = &[
     "__",
 ];
 
-/// A text that comes instead of an answer.
+/// Classifies an error message as a rejection or an internal failure.
 pub fn refusal(message: &str) -> NoAnswer {
     match INSIDES.iter().any(|part| message.contains(part)) {
         true => NoAnswer::Failed(message.to_owned()),

@@ -1,5 +1,5 @@
-//! Another judge: DuckDB, in Python. It shares no line with the query engine, so that it
-//! sees what the engine itself gets wrong.
+//! DuckDB as a reference implementation, run through Python. It shares no code with DataFusion, so it can reveal bugs
+//! in DataFusion itself.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::python::python;
 
 use super::answer::{Answer, Cell};
 
-/// One process that answers all statements.
+/// A Python process that runs statements on DuckDB. Requests and responses are JSON lines.
 #[derive(Debug)]
 pub struct DuckDb {
     process: Child,
@@ -20,7 +20,7 @@ pub struct DuckDb {
 }
 
 impl DuckDb {
-    /// Starts it.
+    /// Starts the process.
     pub fn start() -> Self {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("reference/ask_duckdb.py");
         let mut command = Command::new(python());
@@ -29,15 +29,15 @@ impl DuckDb {
         Self { process, questions, answers: BufReader::new(answers) }
     }
 
-    /// The answer to a statement over the tables of a folder, its columns by kind (see [`by_kind`]).
+    /// Runs a statement over the tables in a directory. The result is normalized as by [`normalize_types`].
     ///
     /// # Errors
-    /// What DuckDB has against it.
+    /// Returns the first line of DuckDB's error message.
     pub fn answer(&mut self, folder: &Path, sql: &str) -> Result<Answer, String> {
         writeln!(self.questions, "{}", json!({"folder": folder, "sql": sql})).unwrap();
         let mut line = String::new();
         self.answers.read_line(&mut line).unwrap();
-        let said: Value = serde_json::from_str(&line).unwrap_or_else(|e| panic!("DuckDB ended or said no JSON: {e}: {line}"));
+        let said: Value = serde_json::from_str(&line).unwrap_or_else(|e| panic!("DuckDB exited or returned invalid JSON: {e}: {line}"));
         match said["error"].as_str() {
             Some(error) => Err(error.lines().next().unwrap_or_default().to_owned()),
             None => Ok(read(&said)),
@@ -47,7 +47,7 @@ impl DuckDb {
 
 impl Drop for DuckDb {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -67,7 +67,8 @@ fn read(said: &Value) -> Answer {
     Answer { columns, rows }
 }
 
-/// What two engines can call by one name: types by kind, numbers without zeroes that say nothing.
+/// Normalizes a result for comparison with DuckDB. Types are replaced by their families, and decimals lose their
+/// trailing zeros.
 pub fn by_kind(answer: &Answer) -> Answer {
     let columns: Vec<(String, String)> = answer.columns.iter().map(|(name, of)| (name.clone(), kind(of).to_owned())).collect();
     let cell = |(cell, (_, kind)): (&Cell, &(String, String))| match cell {
@@ -80,7 +81,7 @@ pub fn by_kind(answer: &Answer) -> Answer {
     Answer { columns, rows }
 }
 
-/// The kind of a type, by the name that Arrow or DuckDB gives it.
+/// Returns the family of an Arrow or DuckDB type name, such as `number` or `text`.
 fn kind(name: &str) -> &str {
     let kinds = [
         ("number", "Int UInt Decimal TINYINT SMALLINT INTEGER BIGINT HUGEINT UBIGINT DECIMAL"),
@@ -120,7 +121,7 @@ mod tests {
         let expected = ["3000", "2.5", "0.5", "", "2024-02-29", "2024-02-29T01:00:00", "a"];
         assert_eq!(cells(&answer), expected.map(|text| (!text.is_empty()).then(|| text.to_owned())));
         assert!(judge.answer(folder.path(), "SELECT nosuch").unwrap_err().contains("nosuch"));
-        // The plain engine says the same, once types have names that both know.
+        // DataFusion returns the same result once the types are normalized.
         let plain = super::super::Plain::open(folder.path(), super::super::Settings::default());
         by_kind(&plain.answer(sql).unwrap()).compare(&answer, true).unwrap();
     }

@@ -1,6 +1,8 @@
-//! The gate that stays: random statements are asked of clusters of every shape, and of the engine in one process; the rows
-//! have to be those that DuckDB gives. What differs is cut down to the smallest statement that still does, and the plain query engine says whether the
-//! fault is its own or came with the distribution.
+//! Differential test driver for random SQL statements.
+//!
+//! Each statement runs in one process and on clusters of several shapes, and the rows must match DuckDB's. A
+//! mismatching statement is minimized. It then also runs on stock DataFusion, which shows whether the bug comes from
+//! DataFusion or from Sheaf.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -16,44 +18,44 @@ use super::report::{Difference, Report};
 use super::smallest::{side_by_side, smallest};
 use crate::Shape;
 
-/// What is asked, and of whom.
+/// The statements to run and the clusters to run them on.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The program.
+    /// The `sheaf` binary under test.
     pub program: PathBuf,
-    /// Where all chance comes from.
+    /// The seed of the statements and tables.
     pub seed: u64,
-    /// The first statement.
+    /// The number of the first statement.
     pub first: u64,
-    /// Statements.
+    /// The number of statements.
     pub count: u64,
-    /// Clusters, one after the other.
+    /// The shapes of the clusters, which are tested one after another.
     pub shapes: Vec<Shape>,
-    /// Whether each statement is asked of one cluster only, in turn; else of all.
+    /// Runs each statement on only one cluster, round-robin, instead of on all of them.
     pub spread: bool,
-    /// Of so many differences of a cluster the smallest statement is looked for.
+    /// The maximum number of mismatches to minimize per cluster.
     pub reduced: usize,
-    /// The folder in which each difference is stored as a regression case.
+    /// The directory in which each mismatch is saved as a regression case.
     pub save_to: Option<PathBuf>,
 }
 
-/// A statement with the right answer; the error is why there is none.
+/// A statement with DuckDB's result or error.
 struct Question {
     number: u64,
     statement: Piece,
     right: Result<Answer, String>,
 }
 
-/// What a cluster makes of a statement.
+/// The outcome of running one statement.
 #[derive(Debug, Clone, PartialEq)]
 enum Verdict {
     Right,
-    /// It refuses it, and says why.
+    /// Sheaf rejected the statement with this message.
     Refused(String),
     Wrong(Wrong),
 }
 
-/// A wrong answer, or none where there should be one.
+/// An incorrect result or an internal error.
 #[derive(Debug, Clone, PartialEq)]
 struct Wrong {
     what: String,
@@ -61,13 +63,13 @@ struct Wrong {
 }
 
 impl Wrong {
-    /// What has no end takes too long to be asked again and again.
+    /// Returns whether the query hung. Such a query is too slow to minimize.
     fn has_no_end(&self) -> bool {
-        self.what.contains("no end")
+        self.what.contains("the query did not finish")
     }
 }
 
-/// Asks all statements.
+/// Runs all statements, first in this process and then on each cluster.
 pub fn run(options: &Options) -> Report {
     let folder = tempfile::Builder::new().prefix("sheaf-queries-").tempdir().unwrap();
     let mut duckdb = DuckDb::start();
@@ -83,7 +85,7 @@ pub fn run(options: &Options) -> Report {
         let (began, wrong) = (Instant::now(), report.differences.len());
         room.ask_all(questions, options, &mut duckdb, &mut report);
         let wrong = report.differences.len() - wrong;
-        println!("{}: {} statements, {wrong} wrong, {:.1} s", room.who(), questions.len(), began.elapsed().as_secs_f64());
+        println!("{}: {} statements, {wrong} mismatches, {:.1} s", room.who(), questions.len(), began.elapsed().as_secs_f64());
     };
     let alone = Room { shape: None, answers: &Alone::default(), folder: folder.path().to_owned() };
     ask(&alone, &questions.iter().collect::<Vec<_>>());
@@ -104,12 +106,12 @@ impl Options {
     }
 }
 
-/// The folder of the tables that a statement reads.
+/// Returns the directory of the tables that a statement reads.
 fn tables(folder: &Path, number: u64) -> PathBuf {
     folder.join(format!("tables-{}", number / random::GROUP))
 }
 
-/// Writes the tables of all statements below a folder.
+/// Writes the tables of all statements under a directory.
 fn write(options: &Options, folder: &Path) {
     for number in options.numbers() {
         let folder = tables(folder, number);
@@ -119,9 +121,9 @@ fn write(options: &Options, folder: &Path) {
     }
 }
 
-/// Someone with all tables.
+/// A system under test, with the directory that holds its copy of the tables.
 struct Room<'a> {
-    /// The shape of the cluster, or `None` for the single-process engine.
+    /// The shape of the cluster, or `None` for the in-process runner.
     shape: Option<Shape>,
     answers: &'a dyn Answers,
     folder: PathBuf,
@@ -136,21 +138,22 @@ impl Room<'_> {
         tables(&self.folder, number)
     }
 
-    /// Asks a statement and compares what comes with what is right.
+    /// Runs a statement and compares its result with the expected one.
     fn judge(&self, number: u64, statement: &Piece, right: &Result<Answer, String>) -> Verdict {
         let wrong = |what, got| Verdict::Wrong(Wrong { what, got });
         let got = match self.answers.answer(&self.tables(number), &statement.print(Dialect::DataFusion)) {
             Ok(got) => got,
             Err(NoAnswer::Refused(why)) => return Verdict::Refused(why),
-            Err(NoAnswer::Failed(why)) => return wrong(format!("it gives up in its own words: {why}"), None),
+            Err(NoAnswer::Failed(why)) => return wrong(format!("internal error: {why}"), None),
         };
         let compared = match right {
             Ok(right) => right.compare(&by_kind(&got), statement.is_ordered()),
-            Err(error) => Err(format!("there is no answer, DuckDB says: {error}")),
+            Err(error) => Err(format!("Sheaf returned rows, but DuckDB failed: {error}")),
         };
         compared.map_or_else(|what| wrong(what, Some(got)), |()| Verdict::Right)
     }
 
+    /// Runs the cases concurrently, then minimizes, saves and reports the mismatches.
     fn ask_all(&self, questions: &[&Question], options: &Options, duckdb: &mut DuckDb, report: &mut Report) {
         let verdicts = side_by_side(questions, |question| self.judge(question.number, &question.statement, &question.right));
         report.asked += questions.len();
@@ -184,7 +187,7 @@ impl Room<'_> {
         }
     }
 
-    /// Stores a difference as a regression case, unless the same statement was stored for another cluster.
+    /// Saves a mismatch as a regression case, unless the same statement was already saved for another cluster.
     fn save_case(&self, folder: &Path, question: &Question, minimized: &Piece, wrong: &Wrong) {
         if !folder.exists() {
             let queries = vec![StoredQuery::new("minimized", minimized), StoredQuery::new("original", &question.statement)];
@@ -193,6 +196,7 @@ impl Room<'_> {
         }
     }
 
+    /// Returns the smallest variant of a statement that still mismatches, if a smaller one exists.
     fn smallest(&self, question: &Question, duckdb: &mut DuckDb) -> Option<(Piece, Wrong)> {
         let tables = self.tables(question.number);
         let right = |statement: &Piece| duckdb.answer(&tables, &statement.print(Dialect::DuckDb)).ok();
@@ -202,21 +206,21 @@ impl Room<'_> {
         })
     }
 
-    /// The plain engine over the tables of a statement; the latest one is kept.
+    /// Returns stock DataFusion over the tables of a statement. The session is cached in `cache`.
     fn plain<'a>(&self, number: u64, latest: &'a mut Option<(PathBuf, Plain)>) -> &'a Plain {
         let tables = self.tables(number);
         if latest.as_ref().is_none_or(|(of, _)| *of != tables) {
             *latest = Some((tables.clone(), Plain::open(&tables, Settings::default())));
         }
-        &latest.as_ref().expect("it was opened just now").1
+        &latest.as_ref().expect("the cache was just filled").1
     }
 }
 
-/// What the plain engine says to a statement that went wrong.
+/// Describes whether stock DataFusion agrees with Sheaf's incorrect result.
 fn says(plain: &Plain, statement: &Piece, got: Option<&Answer>) -> &'static str {
     match (plain.answer(&statement.print(Dialect::DataFusion)), got) {
-        (Ok(plain), Some(got)) if plain.compare(got, statement.is_ordered()).is_ok() => "the plain engine says the same",
-        (Ok(_), _) => "the plain engine says something else",
-        (Err(_), _) => "the plain engine has no answer",
+        (Ok(plain), Some(got)) if plain.compare(got, statement.is_ordered()).is_ok() => "stock DataFusion returns the same result",
+        (Ok(_), _) => "stock DataFusion returns a different result",
+        (Err(_), _) => "stock DataFusion fails",
     }
 }

@@ -1,5 +1,8 @@
-//! Questions in SQL and what is needed to judge answers: TPC-H tables and one small odd table as Parquet, the
-//! statements, a plain single-process engine as the reference, and a comparison that shows what differs.
+//! Differential testing of SQL queries.
+//!
+//! Sheaf's results are compared with those of reference implementations: single-process DataFusion, DuckDB and the
+//! TPC-H specification. This module provides the test tables, the fixed and randomly generated statements, and a result
+//! comparison that reports the differences.
 
 pub mod alone;
 pub mod answer;
@@ -20,19 +23,20 @@ pub use answer::Answer;
 pub use plain::{Plain, Settings};
 pub use statements::Statement;
 
-/// What two sides say to the same statements; a text for each where they do not agree, or one has no answer.
+/// Runs the statements through both functions. Returns a message for each statement whose results differ, or that fails
+/// on either side.
 pub fn disagreements(
     statements: &[Statement],
     mut expected: impl FnMut(&Statement) -> Result<Answer, String>,
     mut got: impl FnMut(&Statement) -> Result<Answer, String>,
 ) -> Vec<String> {
     let mut judge = |statement: &Statement| {
-        let expected = expected(statement).map_err(|e| format!("the reference has no answer: {e}"))?;
-        let got = got(statement).map_err(|e| format!("no answer: {e}"))?;
+        let expected = expected(statement).map_err(|e| format!("the reference failed: {e}"))?;
+        let got = got(statement).map_err(|e| format!("the query failed: {e}"))?;
         expected.compare(&got, statement.ordered)
     };
     let judged = statements.iter().map(|statement| (&statement.name, judge(statement)));
     let told = |(name, judged): (&String, Result<(), String>)| judged.err().map(|why| format!("{name}: {why}"));
-    // Shown as soon as it is known: a statement may end what all later ones need.
+    // Print each failure immediately, because one statement may crash the cluster that the later ones need.
     judged.filter_map(told).inspect(|failure| println!("{failure}")).collect()
 }

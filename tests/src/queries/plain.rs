@@ -1,5 +1,5 @@
-//! The reference: the query engine as its makers ship it, in this process alone, over the same files. Nothing
-//! of ours takes part: no rules, no functions, no session of our own.
+//! Stock DataFusion as a reference implementation. It runs in this process over the same files, without any of Sheaf's
+//! optimizer rules, functions or session settings.
 
 use std::path::Path;
 
@@ -9,14 +9,14 @@ use tokio::runtime::Runtime;
 
 use super::answer::Answer;
 
-/// How the reference computes; no answer may depend on it.
+/// DataFusion execution settings. No result may depend on them.
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
-    /// Partitions that it splits work into.
+    /// The number of target partitions.
     pub partitions: usize,
-    /// Rows of a batch.
+    /// The number of rows per record batch.
     pub batch_rows: usize,
-    /// Joins by hashing; else by sorting and merging.
+    /// Prefers hash joins to sort-merge joins.
     pub hash_joins: bool,
 }
 
@@ -26,14 +26,14 @@ impl Default for Settings {
     }
 }
 
-/// A session over the tables of a folder.
+/// A stock DataFusion session over the tables in a directory.
 pub struct Plain {
     runtime: Runtime,
     session: SessionContext,
 }
 
 impl Plain {
-    /// Opens every folder below `folder` as the table of its name.
+    /// Registers every subdirectory of `folder` as a Parquet table of the same name.
     pub fn open(folder: &Path, settings: Settings) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let config = SessionConfig::new()
@@ -48,7 +48,7 @@ impl Plain {
         Self { runtime, session }
     }
 
-    /// The rows that answer a statement, as the engine gives them.
+    /// Runs a statement and returns at least one record batch.
     pub fn rows(&self, sql: &str) -> Result<Vec<RecordBatch>, String> {
         let answer = async {
             let frame = self.session.sql(sql).await?;
@@ -62,15 +62,15 @@ impl Plain {
         self.runtime.block_on(answer).map_err(|e: datafusion::error::DataFusionError| e.to_string())
     }
 
-    /// The answer to a statement.
+    /// Runs a statement and returns its result set.
     pub fn answer(&self, sql: &str) -> Result<Answer, String> {
         self.rows(sql).map(|rows| Answer::of(&rows))
     }
 }
 
-/// Names of the tables below a folder, in order.
+/// Returns the names of the tables in a directory, sorted.
 pub fn names(folder: &Path) -> Vec<String> {
-    let entries = std::fs::read_dir(folder).unwrap_or_else(|e| panic!("read the folder {}: {e}", folder.display()));
+    let entries = std::fs::read_dir(folder).unwrap_or_else(|e| panic!("failed to read the directory {}: {e}", folder.display()));
     let mut names: Vec<String> = entries
         .map(Result::unwrap)
         .filter(|entry| entry.path().is_dir())

@@ -1,5 +1,7 @@
-//! A small table of everything that goes wrong at the edges: nulls in every column but the key, both zeroes,
-//! texts with the wildcards of LIKE, times to the microsecond, dates, decimals; and the same table without rows.
+//! A small table of edge cases, and an empty table with the same schema.
+//!
+//! It has nulls in every column except the key, positive and negative zero, strings with `LIKE` wildcards, microsecond
+//! timestamps, dates and decimals.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,13 +14,13 @@ use arrow::array::{
 use super::tables::write_file;
 use crate::Rows;
 
-/// Rows of `readings`.
+/// The number of rows in `readings`.
 pub const ROWS: usize = 3000;
 
-/// First day of the readings, 2024-01-30, in days since 1970: months end within the first rows.
+/// The first day, 2024-01-30, in days since 1970. It is chosen so that the rows cross the end of a month.
 const FIRST_DAY: i32 = 19_752;
 
-/// Writes `readings` (three files) and `nothing` (one file without rows) below a folder.
+/// Writes the tables `readings` (three files) and `nothing` (one empty file) under a directory.
 pub fn write(folder: &Path) {
     let mut source = Source { rows: Rows::new(5), next: 0 };
     for (part, rows) in [ROWS / 2, 1, ROWS - ROWS / 2 - 1].into_iter().enumerate() {
@@ -44,17 +46,17 @@ impl Source {
         self.rows.uniform()
     }
 
-    /// A value, or null in a tenth of the rows.
+    /// Returns the value, or null with a probability of 10%.
     fn maybe<T>(&mut self, value: T) -> Option<T> {
         (self.uniform() >= 0.1).then_some(value)
     }
 
-    /// A whole number below a limit.
+    /// Returns a random integer in `0..limit`.
     fn below(&mut self, limit: usize) -> usize {
         (self.uniform() * limit as f64) as usize
     }
 
-    /// The next rows: `id, room, x, n, at, day, flag, price, note`.
+    /// Generates the next rows, with the columns `id, room, x, n, at, day, flag, price, note`.
     fn batch(&mut self, count: usize) -> RecordBatch {
         let mut columns = Columns::default();
         for _ in 0..count {

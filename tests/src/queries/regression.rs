@@ -1,9 +1,12 @@
-//! Regression cases for wrong query results. A case is a folder that stores its whole input, so that it does not depend on
-//! the random query generator:
+//! Regression cases for incorrect query results. A case is a directory that stores its whole input, so it does not
+//! depend on the random query generator.
 //!
-//! * `queries.sql` begins with comments that describe the bug, and a line `-- cluster: FLAGS` with the cluster's shape. The
-//!   queries follow in the format of [`statements`]. If DuckDB spells a query differently, `NAME for DuckDB` is its spelling.
-//! * Each subfolder is a table of Parquet files. File and row group boundaries affect the plan, so the files are kept as they were.
+//! * `queries.sql` begins with comments that describe the bug, and a line `-- cluster: FLAGS` with the cluster's shape.
+//!   The queries follow in the format of [`statements`]. If DuckDB needs different syntax, that version is named `NAME
+//!   for DuckDB`.
+//! * Each subdirectory is a table of Parquet files. File and row group boundaries affect the plan, so the files are
+//!   copied unchanged.
+//!
 //!
 //! No results are stored: DuckDB computes the expected rows on every run.
 
@@ -22,7 +25,7 @@ const QUERIES_FILE: &str = "queries.sql";
 const SHAPE_PREFIX: &str = "-- cluster: ";
 const DUCKDB_SUFFIX: &str = " for DuckDB";
 
-/// The queries that showed one bug, and the cluster on which they did.
+/// The queries that revealed one bug, and the cluster on which they did.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegressionCase {
     /// The shape of the cluster.
@@ -53,7 +56,7 @@ impl RegressionCase {
     /// Reads the case in `folder`.
     pub fn load(folder: &Path) -> Self {
         let path = folder.join(QUERIES_FILE);
-        let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("read {}: {e}", path.display()));
+        let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("failed to read {}: {e}", path.display()));
         let shape = text.lines().find_map(|line| line.strip_prefix(SHAPE_PREFIX));
         let shape = shape.unwrap_or_else(|| panic!("{} has no line `{SHAPE_PREFIX}FLAGS`", path.display())).parse().unwrap();
         let (for_duckdb, own): (Vec<_>, Vec<_>) =
@@ -67,7 +70,7 @@ impl RegressionCase {
         Self { shape, queries: queries.collect() }
     }
 
-    /// Writes the case to `folder`, with a copy of those tables in the folder `tables` that its queries mention.
+    /// Writes the case to `folder`, and copies the tables that its queries mention from the directory `tables`.
     pub fn save(&self, folder: &Path, description: &str, tables: &Path) {
         let mut text = String::new();
         description.lines().for_each(|line| writeln!(text, "-- {line}").unwrap());

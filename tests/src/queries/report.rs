@@ -1,37 +1,37 @@
-//! What came out of a round of random statements, for people.
+//! The report of a differential test run.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Refusals in a hundred answers, above which the gate would look at too little.
+/// The maximum percentage of rejected statements. With more, the test would compare too few results.
 const MOST_REFUSED: usize = 10;
 
-/// A statement whose answer is wrong.
+/// A statement with an incorrect result.
 #[derive(Debug, Clone)]
 pub struct Difference {
-    /// Its number.
+    /// The number of the statement.
     pub number: u64,
-    /// Who answered.
+    /// The system that ran it: a cluster shape or "one process".
     pub who: String,
-    /// The statement.
+    /// The original statement.
     pub asked: String,
-    /// The smallest one that still goes wrong; the same if none was looked for.
+    /// The minimized statement, or the original if it was not minimized.
     pub smallest: String,
-    /// What the plain engine says to that.
+    /// Whether stock DataFusion agrees with Sheaf on the minimized statement.
     pub plain: &'static str,
-    /// What is wrong with the answer to it.
+    /// A description of the mismatch.
     pub what: String,
 }
 
-/// What came out.
+/// The results of a differential test run.
 #[derive(Debug)]
 pub struct Report {
     seed: u64,
-    /// Answers that were waited for.
+    /// The number of executions, summed over all targets.
     pub asked: usize,
-    /// Refusals by their text.
+    /// The number of rejections, by error message.
     pub refused: BTreeMap<String, usize>,
-    /// Wrong answers.
+    /// The incorrect results.
     pub differences: Vec<Difference>,
 }
 
@@ -40,29 +40,29 @@ impl Report {
         Self { seed, asked: 0, refused: BTreeMap::new(), differences: Vec::new() }
     }
 
-    /// Counts a refusal; names that are its statement's own do not make it another one.
+    /// Counts a rejection. Names in backticks are masked, so that similar messages are grouped.
     pub(super) fn refuse(&mut self, why: &str) {
         let first = why.lines().next().unwrap_or_default();
         let parts = first.split('`').enumerate().map(|(at, part)| if at % 2 == 1 { "…" } else { part });
         *self.refused.entry(parts.collect::<Vec<_>>().join("`")).or_default() += 1;
     }
 
-    /// Takes in a difference, which is shown at once.
+    /// Records a mismatch and prints it immediately.
     pub(super) fn differ(&mut self, difference: Difference) {
         println!("seed {}, {difference}\n", self.seed);
         self.differences.push(difference);
     }
 
-    /// Whether every answer was right and few were refused.
+    /// Checks that every result was correct and that few statements were rejected.
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns a message that names the failed condition.
     pub fn verdict(&self) -> Result<(), String> {
         let refused: usize = self.refused.values().sum();
         match self.differences.len() {
             0 if refused * 100 <= self.asked * MOST_REFUSED => Ok(()),
-            0 => Err(format!("{refused} of {} statements were refused: what is left says little", self.asked)),
-            wrong => Err(format!("{wrong} of {} answers are wrong", self.asked)),
+            0 => Err(format!("{refused} of {} statements were rejected, so too few results were compared", self.asked)),
+            wrong => Err(format!("{wrong} of {} results are incorrect", self.asked)),
         }
     }
 }
@@ -70,17 +70,17 @@ impl Report {
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "statement {}, {}: {}", self.number, self.who, self.smallest)?;
-        write!(f, "  {}\n  {}\n  asked at first: {}", self.what, self.plain, self.asked)
+        write!(f, "  {}\n  {}\n  original statement: {}", self.what, self.plain, self.asked)
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let count: usize = self.refused.values().sum();
-        write!(f, "{} asked, {count} refused, {} wrong", self.asked, self.differences.len())?;
+        write!(f, "{} executed, {count} rejected, {} incorrect", self.asked, self.differences.len())?;
         let mut refused: Vec<_> = self.refused.iter().collect();
         refused.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
-        refused.into_iter().try_for_each(|(why, count)| write!(f, "\n{count:7} refused: {why}"))
+        refused.into_iter().try_for_each(|(why, count)| write!(f, "\n{count:7} rejected: {why}"))
     }
 }
 

@@ -1,4 +1,5 @@
-//! The smallest statement that still goes wrong: cut after cut, as long as it does. Several are asked at a time.
+//! Test case minimization (shrinking). A failing statement is simplified step by step for as long as it still fails.
+//! Several candidates run concurrently.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -8,17 +9,20 @@ use std::time::{Duration, Instant};
 use super::answer::Answer;
 use super::random::Piece;
 
-/// The longest that the smallest statement is looked for.
+/// The time limit for minimizing one statement.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Statements that are under way at the same time.
+/// The number of statements that run concurrently.
 const AT_ONCE: usize = 4;
 
-/// Smaller statements that a cluster is asked for one difference.
+/// The maximum number of candidates to run for one mismatch.
 const TRIES: usize = 300;
 
-/// Cuts a statement as long as there is a right answer to it and the one that comes is `wrong`; gives what is wrong then.
-/// A cut that means nothing has no right answer: most are sorted out there.
+/// Minimizes a failing statement. Returns the smallest failing variant and its mismatch, or `None` if no smaller
+/// variant fails.
+///
+/// `run_reference` returns the expected result of a candidate, or `None` if it is invalid SQL, as most candidates are.
+/// `find_mismatch` runs a valid candidate on the system under test.
 pub fn smallest<W: Send>(
     statement: &Piece,
     mut right: impl FnMut(&Piece) -> Option<Answer>,
@@ -42,12 +46,12 @@ pub fn smallest<W: Send>(
     smallest
 }
 
-/// What a function gives for each item, of which several are under way at a time.
+/// Applies a function to each item on several threads, and returns the results in the order of the items.
 pub fn side_by_side<T: Sync, R: Send>(items: &[T], each: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let (next, done) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
     std::thread::scope(|threads| {
         for _ in 0..AT_ONCE {
-            // What is planned without optimisation by the compiler needs more stack.
+            // Planning needs a larger stack in unoptimized builds.
             let thread = std::thread::Builder::new().stack_size(32 << 20);
             let work = || {
                 while let Some((at, item)) = Some(next.fetch_add(1, Ordering::Relaxed)).and_then(|at| Some((at, items.get(at)?)))

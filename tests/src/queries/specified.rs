@@ -1,18 +1,20 @@
-//! The answers that the TPC-H specification gives for scale factor 1: a judge that is neither ours nor the query
-//! engine's. Its numbers have two digits behind the point, and its part keys of query 11 are cut off.
+//! The results that the TPC-H specification gives for scale factor 1, as a reference that is independent of both Sheaf
+//! and DataFusion.
+//!
+//! Its numbers are rounded to two decimal places, and the part keys of query 11 are truncated.
 
 use tpchgen::q_and_a::answers_sf1::answer;
 
 use super::answer::{Answer, Cell};
 
-/// What a number with a point may be off. The specification allows 100 for a sum (clause 2.1.3.5); decimals are exact, so
-/// that only rounding is left.
+/// The absolute tolerance for non-integer numbers. The specification allows 100 for a sum (clause 2.1.3.5), but decimal
+/// arithmetic is exact, so only rounding remains.
 const OFF: f64 = 0.05;
 
-/// Compares an answer to query `number`, row by row in order, with the specification's.
+/// Compares the result of query `number` with the specification's, row by row in order.
 ///
 /// # Errors
-/// The first row that is another one, for people.
+/// Returns a description of the first difference.
 pub fn compare(number: usize, got: &Answer) -> Result<(), String> {
     let text = i32::try_from(number).ok().and_then(answer).ok_or_else(|| format!("TPC-H has no query {number}"))?;
     let expected: Vec<Vec<&str>> = text.trim().lines().skip(1).map(fields).collect();

@@ -1,16 +1,19 @@
-//! The statements: the 22 TPC-H queries with the validation parameters of the specification, a file each, and
-//! `more.sql`, where each begins with `-- name: NAME`. `-- ordered` says that ORDER BY settles every row's place.
+//! The fixed test statements: the 22 TPC-H queries with the specification's validation parameters, one per file, and
+//! the list in `more.sql`.
+//!
+//! In a list, each statement begins with `-- name: NAME`. The comment `-- ordered` declares that `ORDER BY` fully
+//! determines the row order.
 
 use std::path::PathBuf;
 
-/// One statement.
+/// A named SQL statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Statement {
-    /// `q01`, or the name in the list.
+    /// The name: `q01` to `q22`, or the name in the list.
     pub name: String,
-    /// The text, without a semicolon at its end.
+    /// The SQL text, without a trailing semicolon.
     pub sql: String,
-    /// Whether the order of the rows is part of the answer.
+    /// Whether the row order is part of the result.
     pub ordered: bool,
 }
 
@@ -30,29 +33,29 @@ fn folder() -> PathBuf {
 
 fn read(name: &str) -> String {
     let path = folder().join(name);
-    std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("read {}: {e}", path.display()))
+    std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("failed to read {}: {e}", path.display()))
 }
 
-/// The 22 queries of TPC-H.
+/// Returns the 22 TPC-H queries.
 pub fn standard() -> Vec<Statement> {
     let names = (1..=22).map(|number| format!("q{number:02}"));
     names.map(|name| Statement::new(&name, &read(&format!("{name}.sql")))).collect()
 }
 
-/// The statements of `more.sql`.
+/// Returns the statements in `more.sql`.
 pub fn more() -> Vec<Statement> {
     let statements = list(&read("more.sql"));
     let names: std::collections::BTreeSet<&str> = statements.iter().map(|s| s.name.as_str()).collect();
-    assert_eq!(names.len(), statements.len(), "a name stands twice in more.sql");
+    assert_eq!(names.len(), statements.len(), "duplicate statement name in more.sql");
     statements
 }
 
-/// The statements of a list.
+/// Parses a list of named statements.
 pub(super) fn list(text: &str) -> Vec<Statement> {
     let mut parts = text.split("-- name: ");
     let head = parts.next().unwrap_or_default();
     assert!(head.lines().all(|line| line.is_empty() || line.starts_with("--")), "SQL before the first name: {head}");
-    let named = parts.map(|part| part.split_once('\n').unwrap_or_else(|| panic!("no statement behind the name {part}")));
+    let named = parts.map(|part| part.split_once('\n').unwrap_or_else(|| panic!("no statement after the name {part}")));
     named.map(|(name, text)| Statement::new(name.trim(), text)).collect()
 }
 
@@ -72,7 +75,7 @@ mod tests {
     fn all_statements_can_be_read() {
         assert_eq!(standard().len(), 22);
         assert!(more().len() > 60);
-        // What has no order in its text cannot be told to be in order.
+        // A statement without `ORDER BY` must not be marked as ordered.
         let unordered = |s: &&Statement| s.ordered && !s.sql.contains("ORDER BY");
         assert_eq!(standard().iter().chain(&more()).filter(unordered).count(), 0);
     }

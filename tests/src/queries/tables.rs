@@ -1,5 +1,7 @@
-//! The eight TPC-H tables as Parquet: a folder per table, several files of several row groups for the big ones.
-//! Files carry no Arrow schema of their own: what reads them sees what any other program's files would show it.
+//! Writes the eight TPC-H tables as Parquet. Each table is a directory, and the large ones have several files with
+//! several row groups.
+//!
+//! The files have no embedded Arrow schema, so readers see them as they would see files from other tools.
 
 use std::fs::File;
 use std::path::Path;
@@ -17,7 +19,7 @@ use tpchgen_arrow::{
     CustomerArrow, LineItemArrow, NationArrow, OrderArrow, PartArrow, PartSuppArrow, RegionArrow, SupplierArrow,
 };
 
-/// Tables and the number of files that each is written as.
+/// The tables, with the number of files of each.
 pub const TABLES: &[(&str, i32)] = &[
     ("region", 1),
     ("nation", 1),
@@ -29,10 +31,10 @@ pub const TABLES: &[(&str, i32)] = &[
     ("lineitem", 4),
 ];
 
-/// Rows of `lineitem` at scale factor 1, about.
+/// The approximate number of rows in `lineitem` at scale factor 1.
 const LINES: f64 = 6_000_000.0;
 
-/// Writes all tables of a scale factor below a folder, `FOLDER/TABLE/part-N.parquet`.
+/// Writes all tables at a scale factor to `FOLDER/TABLE/part-N.parquet`.
 pub fn write(folder: &Path, scale: f64) {
     let group_rows = (LINES * scale / 12.0).clamp(1_000.0, 131_072.0) as usize;
     for (table, files) in TABLES {
@@ -45,7 +47,7 @@ pub fn write(folder: &Path, scale: f64) {
     }
 }
 
-/// The rows of one part of a table.
+/// Generates the rows of one part of a table.
 fn rows(table: &str, scale: f64, part: i32, parts: i32) -> Box<dyn RecordBatchReader> {
     match table {
         "region" => Box::new(RegionArrow::new(RegionGenerator::new(scale, part, parts))),
@@ -60,7 +62,7 @@ fn rows(table: &str, scale: f64, part: i32, parts: i32) -> Box<dyn RecordBatchRe
     }
 }
 
-/// Writes one file, its row groups of so many rows.
+/// Writes one Parquet file with row groups of `group_rows` rows.
 pub fn write_file(path: &Path, rows: Box<dyn RecordBatchReader>, group_rows: usize) {
     let properties =
         WriterProperties::builder().set_compression(Compression::SNAPPY).set_max_row_group_row_count(Some(group_rows)).build();

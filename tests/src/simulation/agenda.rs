@@ -1,5 +1,5 @@
-//! What is going to happen when, and to whom. Two things at one time happen in the order in which they
-//! were put down, so that a run is a function of its seed.
+//! The event queue of the discrete-event simulation. Events with the same time are delivered in insertion order, so a
+//! run depends only on its seed.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -10,86 +10,86 @@ use super::clients::{Answer, Errand, Request};
 use super::coordinator::Then;
 use super::network::{Call, Reply};
 
-/// A microsecond is the unit of simulated time.
+/// One millisecond. Simulated time is measured in microseconds.
 pub(super) const MS: u64 = 1_000;
-/// A second.
+/// One second.
 pub(super) const SECOND: u64 = 1_000_000;
 
-/// Whose business it is. What belongs to a process that is gone does not happen; what belongs to one
-/// that is stopped happens when it goes on.
+/// The process that receives an event. Events for a dead process are dropped. Events for a suspended process are
+/// delivered when it resumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// Nobody's: faults, repairs, clients.
+    /// No process. Faults, repairs and client events are always delivered.
     Nature,
-    /// A coordinator process, by its incarnation.
+    /// A coordinator process, identified by its incarnation number.
     Coordinator(u32),
-    /// A worker process: its machine and its incarnation.
+    /// A worker process, identified by its machine and its incarnation number.
     Worker(usize, u32),
 }
 
-/// One thing that happens.
+/// An event in the simulation.
 #[derive(Debug)]
 pub(super) enum Happening {
     /// The next frame of a control stream arrives.
     Frame { connection: u64, up: bool },
-    /// A payload call arrives at the coordinator.
+    /// A worker's RPC arrives at the coordinator.
     Call(Call),
-    /// The answer to a payload call arrives.
+    /// The response to a worker's RPC arrives.
     Reply { connection: u64, call: u64, reply: Reply },
-    /// One side sees that the connection is gone.
+    /// One side notices that the connection is closed.
     Broken { connection: u64 },
-    /// A cut has lasted so long that both sides give the connection up.
+    /// A partition has outlasted the keep-alive timeout, so both sides close the connection.
     Keepalive { machine: usize, cut: u64 },
-    /// A worker dials the coordinator.
+    /// A worker tries to connect to the coordinator.
     Connect,
     /// A worker's heartbeat is due.
     Beat { connection: u64 },
-    /// A worker has opened (and prepared) a stage.
+    /// A worker has opened a stage and loaded its shards.
     Opened { connection: u64, stage: Stage, token: Token },
-    /// A worker has computed an order.
+    /// A worker has finished computing a shard assignment.
     Computed { connection: u64, task: u64 },
-    /// A leaving worker waits no longer.
+    /// The drain timeout of a worker expires.
     GiveUp,
     /// The coordinator's clock ticks.
     Tick,
-    /// The log's writer has synced.
+    /// The pending log entries have been synced to disk.
     Synced,
-    /// A stage's thread takes its next order.
+    /// A stage's aggregator processes its next command.
     Host { stage: Stage, life: u64 },
-    /// A store operation or a pause of the coordinator is over.
+    /// An object store operation or other delay in the coordinator has finished.
     Done(Then),
-    /// Chaos strikes.
+    /// A random fault is injected.
     Strike,
-    /// The storm is over.
+    /// The chaos period ends.
     Calm,
-    /// A fault ends.
+    /// A fault is repaired.
     Mend(Mend),
-    /// A client does something.
+    /// A client takes its next action.
     Client(usize, Errand),
     /// A client's request arrives.
     Request { client: usize, number: u64, request: Request },
-    /// The answer to a client's request arrives.
+    /// The response to a client's request arrives.
     Answer { client: usize, number: u64, job: Option<JobId>, answer: Answer },
 }
 
-/// What repairs a fault.
+/// The repair of an injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mend {
     /// A worker process starts on its machine.
     Worker(usize),
     /// The coordinator starts.
     Coordinator,
-    /// A stopped worker goes on.
+    /// A suspended worker resumes.
     GoOn(usize, u32),
-    /// A stopped coordinator goes on.
+    /// A suspended coordinator resumes.
     CoordinatorGoesOn(u32),
-    /// A cut path is whole again.
+    /// A network partition heals.
     Path(usize, u64),
-    /// A slow worker is quick again.
+    /// A slow worker returns to normal speed.
     Quick(usize),
-    /// The log's disk is quick and has room.
+    /// The log's disk returns to normal speed and has free space again.
     Disk,
-    /// A worker's spill folder has room.
+    /// A worker's spill directory has free space again.
     Spill(usize),
 }
 
@@ -117,12 +117,12 @@ impl PartialOrd for Due {
 
 impl Ord for Due {
     fn cmp(&self, other: &Self) -> Ordering {
-        // The heap gives its greatest: the earliest.
+        // `BinaryHeap` is a max-heap, so reverse the order to pop the earliest event first.
         (other.at, other.number).cmp(&(self.at, self.number))
     }
 }
 
-/// All that is to come.
+/// The pending events, ordered by time.
 #[derive(Debug, Default)]
 pub(super) struct Agenda {
     due: BinaryHeap<Due>,

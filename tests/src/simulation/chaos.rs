@@ -1,4 +1,4 @@
-//! Faults while the storm lasts, and the calm after it: everything is repaired, and has to heal.
+//! Fault injection during the chaos period, and the repair of all faults when it ends.
 
 use sheaf_cluster::{Event, Pointer};
 
@@ -7,10 +7,11 @@ use super::character::Fault;
 use super::worker::Machine;
 use super::world::World;
 
-/// Worker machines at most.
+/// The maximum number of worker machines.
 const MAX_MACHINES: usize = 9;
 
 impl World {
+    /// Injects a random fault and schedules the next one.
     pub fn strike(&mut self) {
         if self.is_calm {
             return;
@@ -24,7 +25,7 @@ impl World {
         }
     }
 
-    /// A fault, if there is something for it to hit.
+    /// Injects a fault. Returns `false` if it has no possible target.
     fn inject(&mut self, fault: Fault) -> bool {
         match fault {
             Fault::KillCoordinator => return self.crash_coordinator(),
@@ -81,6 +82,7 @@ impl World {
         true
     }
 
+    /// Schedules a repair after a random delay between `low` and `high`.
     fn mend_later(&mut self, low: u64, high: u64, mend: Mend) {
         let at = self.now + self.chaos.between(low, high);
         self.agenda.push(at, Owner::Nature, Happening::Mend(mend));
@@ -161,6 +163,7 @@ impl World {
         self.mend_later(SECOND, 8 * SECOND, Mend::Disk);
     }
 
+    /// Corrupts or deletes the object of a job's latest checkpoint.
     fn damage_checkpoint(&mut self) -> bool {
         let Some(leader) = &self.coordinator.process else { return false };
         let mut objects =
@@ -180,7 +183,8 @@ impl World {
     pub fn mend(&mut self, mend: Mend) {
         match mend {
             Mend::Worker(machine) => {
-                // A machine whose worker is on its way out gets its new one afterwards.
+                // During the chaos period, skip the restart if the old worker is still running, such as while it
+                // drains.
                 if self.machines[machine].is_up() && !self.is_calm {
                     return;
                 }
@@ -211,9 +215,9 @@ impl World {
         }
     }
 
-    /// The storm is over: all is repaired at once.
+    /// Ends the chaos period and repairs all faults.
     pub fn calm_down(&mut self) {
-        note!(self, "the storm is over");
+        note!(self, "the chaos period ends");
         self.is_calm = true;
         self.mend(Mend::Disk);
         for machine in 0..self.machines.len() {

@@ -1,13 +1,12 @@
-//! What kind of run a seed gives: calm or stormy, on a quick or a slow network, with few or many
-//! workers, and which faults prevail.
+//! Run profiles. The seed determines the cluster size, the network speed, the fault rate and the mix of faults.
 
 use super::agenda::{MS, SECOND};
 use super::rng::Rng;
 
-/// Faults with their names in summaries, written once.
+/// Defines the `Fault` enum together with each fault's name in reports.
 macro_rules! faults {
     ($($fault:ident = $name:literal,)+) => {
-        /// A fault that chaos may choose.
+        /// A fault that the simulation can inject.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub(super) enum Fault {
             $($fault,)+
@@ -15,11 +14,11 @@ macro_rules! faults {
 
         use Fault::{$($fault,)+};
 
-        /// All of them. Their order is part of what a seed means.
+        /// All faults. Reordering them changes the run that a seed produces.
         const ALL: &[Fault] = &[$($fault,)+];
 
         impl Fault {
-            /// Its name in summaries.
+            /// Returns the name of the fault in reports.
             pub fn name(self) -> &'static str {
                 match self {
                     $($fault => $name,)+
@@ -32,59 +31,61 @@ macro_rules! faults {
 faults! {
     KillWorker = "worker killed",
     KillAllWorkers = "all workers killed",
-    PowerOff = "worker's machine off",
-    StopWorker = "worker stopped",
+    PowerOff = "worker machine powered off",
+    StopWorker = "worker suspended",
     SlowWorker = "worker slow",
     AddWorker = "worker added",
     DrainWorker = "worker drained",
     DrainByAdmin = "worker drained by admin",
-    CutBoth = "path cut both ways",
-    CutUp = "path cut upwards",
-    CutDown = "path cut downwards",
+    CutBoth = "network partition, both ways",
+    CutUp = "network partition, upstream",
+    CutDown = "network partition, downstream",
     ResetConnection = "connection reset",
-    SpillFull = "spill folder full",
+    SpillFull = "spill directory full",
     KillCoordinator = "coordinator killed",
-    StopCoordinator = "coordinator stopped",
+    StopCoordinator = "coordinator suspended",
     JumpForward = "clock jumps forward",
     JumpBack = "clock jumps back",
-    SlowDisk = "log's disk slow",
-    FullDisk = "log's disk full",
-    DamageCheckpoint = "checkpoint damaged",
+    SlowDisk = "log disk slow",
+    FullDisk = "log disk full",
+    DamageCheckpoint = "checkpoint corrupted",
 }
 
-/// A run's character.
+/// The randomly chosen parameters of one run.
 #[derive(Debug, Clone)]
 pub(super) struct Character {
     pub name: &'static str,
     /// Faults with their weights.
     pub faults: Vec<(Fault, u64)>,
-    /// Mean time between faults, µs.
+    /// The mean time between faults, in microseconds.
     pub every: u64,
-    /// How long chaos rules, µs.
+    /// The length of the chaos period, in microseconds.
     pub storm: u64,
     pub workers: usize,
     pub clients: usize,
     pub running_jobs: usize,
     pub worker_timeout: u64,
-    /// Time to compute a shard, µs of one thread.
+    /// The time that one thread needs to compute a shard, in microseconds.
     pub shard_cost: u64,
+    /// The mean network delay, in microseconds.
     pub delay: u64,
     pub laggards: u64,
     pub duplicates: u64,
-    /// Largest message that travels on the control stream.
+    /// The size of the largest step input that is sent on the control stream. Workers fetch larger ones separately.
     pub inline_message: usize,
-    /// Largest state that stands in the log.
+    /// The size of the largest checkpoint that is stored in the log. Larger ones go to the object store.
     pub inline_state: usize,
-    /// Of a thousand jobs, how many have a poison shard, and a deadline.
+    /// The probability that a job has a poison shard, per mille.
     pub poison: u64,
+    /// The probability that a job has a deadline, per mille.
     pub deadlines: u64,
-    /// Of a thousand moments between two writes, at how many the coordinator dies.
+    /// The probability that the coordinator crashes at a point between two writes, per mille.
     pub crash_points: u64,
-    /// Of a thousand workers that die, how many come back only when the storm is over.
+    /// The probability that a dead worker is only restarted after the chaos period, per mille.
     pub stay_away: u64,
 }
 
-/// Characters: name, what prevails, seconds between faults.
+/// The base profiles, as (name, dominant faults, seconds between faults).
 const CHARACTERS: &[(&str, &[Fault], u64)] = &[
     ("calm", &[], 60),
     ("kills", &[KillWorker, KillWorker, KillAllWorkers, PowerOff], 2),
@@ -128,7 +129,7 @@ impl Character {
         }
     }
 
-    /// The next fault.
+    /// Picks a fault at random, according to the weights.
     pub fn fault(&self, rng: &mut Rng) -> Option<Fault> {
         let total: u64 = self.faults.iter().map(|(_, weight)| weight).sum();
         let mut at = rng.below(total);

@@ -1,5 +1,5 @@
-//! Clients: each submits a job, again and again until it is answered, at times in several copies; looks
-//! after it; and may change its mind.
+//! Simulated clients. Each submits one job, retries until it gets a response, polls the job's status and may cancel it.
+//! Some send duplicate submissions.
 
 use sheaf_cluster::{JobId, JobState, Millis};
 
@@ -9,10 +9,10 @@ use super::problem::{Work, problems};
 use super::rng::Rng;
 use super::world::World;
 
-/// How a poison shard shows.
+/// The effect of a poison shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PoisonKind {
-    /// It ends the worker that computes it.
+    /// It crashes the worker that computes it.
     Kills,
     /// It cannot be read.
     Unreadable,
@@ -26,22 +26,23 @@ pub(super) struct Poison {
 }
 
 impl Poison {
-    /// It lies in the data, so it shows wherever shards are read.
+    /// Returns whether the poison affects a stage. It is in the data, so it affects every stage that reads shards.
     pub fn is_in(self, work: Work) -> bool {
         work.view().is_some()
     }
 }
 
-/// What is ordered.
+/// The definition of a simulated job.
 #[derive(Debug, Clone)]
 pub(super) struct JobSpec {
+    /// The index of the training problem.
     pub problem: usize,
-    /// Its prepare phase is one task of one worker.
+    /// Whether the prepare phase is a single task on one worker.
     pub writes: bool,
     pub poison: Option<Poison>,
 }
 
-/// A submit.
+/// A job submission.
 #[derive(Debug, Clone)]
 pub(super) struct Ticket {
     pub spec: JobSpec,
@@ -49,11 +50,11 @@ pub(super) struct Ticket {
     pub namespace: String,
     pub priority: i32,
     pub deadline_ms: Option<u64>,
-    /// When the coordinator took it.
+    /// The time at which the coordinator received the submission.
     pub accepted: Millis,
 }
 
-/// What a client asks.
+/// A request from a client.
 #[derive(Debug, Clone)]
 pub(super) enum Request {
     Submit(Ticket),
@@ -61,7 +62,7 @@ pub(super) enum Request {
     Cancel(JobId),
 }
 
-/// What a client is answered.
+/// A response to a client.
 #[derive(Debug, Clone)]
 pub(super) enum Answer {
     Accepted,
@@ -70,29 +71,29 @@ pub(super) enum Answer {
     Done,
 }
 
-/// What a client does next.
+/// The next action of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Errand {
     Submit,
     Look,
     Cancel,
-    /// Was the request of this number answered?
+    /// Checks whether the request with this number has timed out.
     Check(u64),
 }
 
-/// A client with its one job.
+/// A client and its job.
 #[derive(Debug)]
 pub(super) struct Client {
     ticket: Ticket,
-    /// Copies of the first submit.
+    /// The number of copies in which the first submission is sent.
     copies: u64,
     cancels_after: Option<u64>,
     cancelled: bool,
     pub job: Option<JobId>,
     pub ended: bool,
-    /// It does not try again.
+    /// Whether the client has stopped retrying.
     pub gave_up: bool,
-    /// The request that an answer is waited for, and what it was for.
+    /// The number and action of the request that is awaiting a response.
     waits: Option<(u64, Errand)>,
     next: u64,
 }
@@ -125,7 +126,7 @@ impl Client {
         }
     }
 
-    /// Nothing is left to do.
+    /// Returns whether the client has nothing left to do.
     pub fn is_done(&self) -> bool {
         self.ended || self.gave_up
     }
@@ -139,7 +140,7 @@ impl World {
         }
         match errand {
             Errand::Submit if client.job.is_none() => {
-                // Without a key a second submit would be a second job.
+                // Without an idempotency key, a duplicate submission would create a second job.
                 let copies = if client.ticket.key.is_some() { std::mem::replace(&mut client.copies, 1) } else { 1 };
                 let request = Request::Submit(client.ticket.clone());
                 for copy in 0..copies {
@@ -178,13 +179,13 @@ impl World {
         self.agenda.push(self.now + patience, Owner::Nature, Happening::Client(client, Errand::Check(number)));
     }
 
-    /// No answer: what can be asked twice is asked again.
+    /// Retries a request that has had no response, if it is safe to repeat.
     fn check(&mut self, number: usize, asked: u64) {
         let client = &mut self.clients[number];
         let Some((_, errand)) = client.waits.filter(|(waited, _)| *waited == asked) else { return };
         client.waits = None;
         if errand == Errand::Submit && client.ticket.key.is_none() {
-            // Without a key a second submit might be a second job.
+            // Without an idempotency key, a retry might create a second job.
             client.gave_up = true;
             return;
         }
@@ -215,7 +216,7 @@ impl World {
         let Some(job) = job else { return };
         let client = &mut self.clients[number];
         let key = client.ticket.key.clone();
-        note!(self, "client {number} is told that its job is {job}");
+        note!(self, "client {number} receives the job ID {job}");
         self.watch.see(&Fact::Acknowledged { job: &job, key: key.as_deref() });
         let client = &mut self.clients[number];
         if client.job.is_none() {
@@ -235,7 +236,7 @@ impl World {
             let first = !std::mem::replace(&mut client.ended, true);
             if first {
                 self.counts.ended(outcome, client.ticket.spec.poison.is_some());
-                note!(self, "client {number} sees {job} ended");
+                note!(self, "client {number} sees that {job} has ended");
             }
         } else if asked {
             let at = self.now + SECOND + self.network.rng.below(500 * MS);

@@ -1,6 +1,8 @@
-//! The coordinator's process: recovers its log, takes the lead, serves workers and clients, writes the
-//! log. It mirrors `server.rs`, `context.rs` and the services; the event loop, drivers and stage
-//! threads are in files of their own.
+//! The simulated coordinator process. It recovers its log, becomes the leader, serves workers and clients, and appends
+//! to the log.
+//!
+//! It mirrors the startup code and gRPC services of the real coordinator. The event loop, drivers and stage aggregators
+//! are in separate modules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,52 +22,53 @@ use super::mutation::Mutation;
 use super::network::{Ask, Call, Reply, Up};
 use super::world::World;
 
-/// Time between ticks of the event loop.
+/// The time between ticks of the event loop.
 pub(super) const TICK: u64 = 100 * MS;
 
-/// What happens when something that was waited for is there.
+/// The action to take when a log write, an object store operation or a delay has finished. It replaces an `await` in
+/// the real coordinator.
 #[derive(Debug, Clone)]
 pub(super) enum Then {
-    /// The term has risen: lead.
+    /// The new term is committed: start leading.
     Lead,
-    /// A job message is stored: propose the job.
+    /// The job specification is stored: propose the job to the log.
     SpecStored { client: usize, number: u64, ticket: Ticket },
-    /// The job is in the log: queue and answer.
+    /// The job is in the log: queue it and respond to the client.
     Submitted { client: usize, number: u64, ticket: Ticket },
-    /// The wish to cancel is in the log.
+    /// The cancellation request is in the log.
     Cancelled { client: usize, number: u64, job: JobId },
-    /// The engine starts a job.
+    /// The scheduler has started a job.
     StartDriver { job: JobId },
-    /// It ends one.
+    /// The scheduler has failed or canceled a job.
     StopDriver { job: JobId, outcome: Outcome },
-    /// A driver goes on.
+    /// A driver continues.
     Driver { job: JobId, life: u64 },
     /// A checkpoint's object is stored: propose its pointer.
     StateStored { stage: Stage, life: u64, step: u64, state: Pointer },
     /// A checkpoint is committed.
     Saved { stage: Stage, life: u64 },
-    /// A result is stored: log the end.
+    /// The job's result is stored: log the end of the job.
     ResultStored { job: JobId, outcome: Outcome },
-    /// A job's end is in the log.
+    /// The end of the job is in the log.
     Ended { job: JobId, outcome: Outcome },
 }
 
-/// The coordinator's machine.
+/// The coordinator's machine, which outlives its processes.
 #[derive(Debug)]
 pub(super) struct Coordinator {
     pub incarnation: u32,
     pub process: Option<Leader>,
-    /// While the process is stopped: what waits for it.
+    /// The events that are deferred while the process is suspended. `None` if it is not suspended.
     pub backlog: Option<Vec<(Owner, Happening)>>,
-    /// How far its clock is off, ms.
+    /// The offset of its clock, in milliseconds.
     pub skew: i64,
     pub disk: Disk,
 }
 
-/// The process.
+/// The in-memory state of a coordinator process, which is lost in a crash.
 #[derive(Debug, Default)]
 pub(super) struct Leader {
-    /// There once it leads.
+    /// The scheduler state machine. It exists once the process is the leader.
     pub mind: Option<Mind>,
     pub durable: Durable,
     proposed: Vec<(Entry, Then)>,
@@ -74,10 +77,12 @@ pub(super) struct Leader {
     pub sessions: BTreeMap<WorkerId, u64>,
     pub stages: BTreeMap<Stage, StageEntry>,
     pub drivers: BTreeMap<JobId, Driver>,
-    /// Jobs whose driver has been started and not been stopped.
+    /// The jobs whose drivers have been started and not yet stopped.
     pub stops: BTreeSet<JobId>,
+    /// The ID of the most recently started driver. IDs distinguish the events of a stopped driver from those of its
+    /// successor.
     pub lives: u64,
-    /// Clients that watch.
+    /// The clients that are notified when a job ends.
     pub watchers: BTreeSet<(JobId, usize)>,
 }
 
@@ -86,7 +91,7 @@ impl Coordinator {
         Self { incarnation: 0, process: None, backlog: None, skew: 0, disk }
     }
 
-    /// The incarnation, if it takes connections.
+    /// Returns the incarnation number if the coordinator is accepting connections.
     pub fn serving(&self) -> Option<u32> {
         self.process.as_ref().and_then(|leader| leader.mind.as_ref()).map(|_| self.incarnation)
     }
@@ -96,9 +101,9 @@ impl Coordinator {
     }
 }
 
-/// Life and death.
+/// Startup and shutdown.
 impl World {
-    /// The leader's clock.
+    /// Returns the time on the leader's clock.
     pub fn clock(&self) -> Millis {
         Millis((1_700_000_000_000 + self.now as i64 / 1000 + self.coordinator.skew) as u64)
     }
@@ -117,14 +122,14 @@ impl World {
         self.propose(Entry::LeaderStarted { now }, Then::Lead);
     }
 
-    /// The process is gone, at once.
+    /// Kills the process immediately. If `silent`, its connections are not reset.
     pub fn kill_coordinator(&mut self, silent: bool) {
         if self.coordinator.process.take().is_none() {
             return;
         }
         self.coordinator.backlog = None;
         self.coordinator.disk.crash();
-        // What the loop has not decided yet is never decided; the first is in hand.
+        // Drop the queued scheduler events. The first one stays, because it is being processed.
         self.inbox.truncate(1);
         let own = self.coordinator.owner();
         let open: Vec<u64> =
@@ -147,6 +152,7 @@ impl World {
         leader.mind = Some(Mind::new(Engine::new(options, term), self.mutation));
         note!(self, "coordinator {} leads in term {term}", self.coordinator.incarnation);
         self.watch.see(&Fact::Leads { term });
+        // Requeue the unfinished jobs: the running ones first, then by submission time.
         let mut jobs: Vec<_> = leader.durable.jobs.iter().filter(|(_, record)| !record.has_ended()).collect();
         jobs.sort_by_key(|(_, record)| (!matches!(record.state, JobState::Running), record.submitted));
         let mut events = Vec::new();
@@ -169,7 +175,7 @@ impl World {
     }
 }
 
-/// The log.
+/// The replicated log.
 impl World {
     pub fn propose(&mut self, entry: Entry, then: Then) {
         let early = self.mutation == Some(Mutation::AnswersBeforeSync);
@@ -183,7 +189,7 @@ impl World {
         self.write();
     }
 
-    /// Starts a batch unless one is on its way.
+    /// Starts writing the proposed entries, unless a batch is already being synced.
     fn write(&mut self) {
         let owner = self.coordinator.owner();
         let Some(leader) = self.coordinator.process.as_mut() else { return };
@@ -195,7 +201,7 @@ impl World {
         match self.coordinator.disk.write(batch) {
             Some(delay) => self.agenda.push(self.now + delay, owner, Happening::Synced),
             None => {
-                note!(self, "the log's disk is full: the coordinator ends");
+                note!(self, "the log disk is full: the coordinator exits");
                 self.kill_coordinator(false);
                 let at = self.now + SECOND + self.chaos.below(SECOND);
                 self.agenda.push(at, Owner::Nature, Happening::Mend(Mend::Coordinator));
@@ -218,7 +224,7 @@ impl World {
             if !applied {
                 self.apply(entry, then);
             }
-            // What follows an entry may end the process.
+            // A continuation may crash the process.
             if self.coordinator.process.is_none() || self.coordinator.incarnation != incarnation {
                 return;
             }
@@ -238,7 +244,7 @@ impl World {
         self.go_on(then, Some(reply));
     }
 
-    /// What was waited for is there.
+    /// Runs a continuation. `reply` is the result of applying the log entry that it waited for, if any.
     pub fn go_on(&mut self, then: Then, reply: Option<LogReply>) {
         match then {
             Then::Lead => self.lead(),
@@ -258,14 +264,14 @@ impl World {
         }
     }
 
-    /// Goes on after a store operation.
+    /// Runs a continuation after the delay of an object store operation.
     pub fn after_store(&mut self, then: Then) {
         let at = self.now + self.store.delay();
         self.agenda.push(at, self.coordinator.owner(), Happening::Done(then));
     }
 }
 
-/// The services.
+/// The gRPC services.
 impl World {
     pub fn coordinator_hears(&mut self, connection: u64, frame: Up) {
         let Some(wire) = self.network.connections.get(&connection) else { return };
@@ -283,7 +289,7 @@ impl World {
             (Some(worker), Up::Returned { stage, token, shards }) => {
                 self.tell_engine(Event::ShardsReturned { worker, stage, token, ranges: shards }, None);
             }
-            (id, frame) => self.violated("protocol", format!("worker {id:?} says {frame:?} out of turn")),
+            (id, frame) => self.violated("protocol", format!("worker {id:?} sent the unexpected frame {frame:?}")),
         }
     }
 
@@ -373,7 +379,7 @@ impl World {
 
     fn submitted(&mut self, client: usize, number: u64, ticket: Ticket, reply: Option<LogReply>) {
         let Some(LogReply::Submitted { job, fresh }) = reply else {
-            return self.violated("protocol", format!("a submit was answered {reply:?}"));
+            return self.violated("protocol", format!("unexpected reply to a submission: {reply:?}"));
         };
         if fresh {
             let deadline = ticket.deadline_ms.map(|span| ticket.accepted.plus(Millis(span)));

@@ -1,5 +1,6 @@
-//! The coordinator's disk and the object store: what survives a crash. The log is written in batches;
-//! what was not synced when the process died is there in part, or not at all.
+//! Simulated durable storage: the coordinator's log disk and the object store.
+//!
+//! The log is written in batches. After a crash, a random prefix of the unsynced entries survives.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,20 +10,20 @@ use sheaf_cluster::{Durable, Entry};
 use super::agenda::MS;
 use super::rng::{FNV, Rng, fnv};
 
-/// Entries between snapshots of the log.
+/// The number of entries between snapshots of the log.
 const SNAPSHOT_AFTER: usize = 50;
 
-/// The folder of the log.
+/// The disk that holds the log.
 #[derive(Debug)]
 pub(super) struct Disk {
     pub rng: Rng,
     snapshot: Durable,
     entries: Vec<Entry>,
-    /// Written and not synced.
+    /// The entries that have been written but not synced.
     unsynced: Vec<Entry>,
-    /// Nothing more can be written.
+    /// Whether writes fail for lack of space.
     pub full: bool,
-    /// A sync takes this much longer than usual.
+    /// The factor by which syncs are slower than usual.
     pub slow: u64,
 }
 
@@ -31,7 +32,7 @@ impl Disk {
         Self { rng, snapshot: Durable::default(), entries: Vec::new(), unsynced: Vec::new(), full: false, slow: 1 }
     }
 
-    /// Appends a batch. The time until it is synced, µs; `None` if there is no room.
+    /// Appends a batch. Returns the time until it is synced in microseconds, or `None` if the disk is full.
     pub fn write(&mut self, batch: Vec<Entry>) -> Option<u64> {
         if self.full {
             return None;
@@ -40,7 +41,7 @@ impl Disk {
         Some((200 + self.rng.below(3 * MS)) * self.slow)
     }
 
-    /// What was written is safe. `state` is what applying all of it gives.
+    /// Marks all written entries as durable. `state` is the result of applying them.
     pub fn synced(&mut self, state: &Durable) {
         self.entries.append(&mut self.unsynced);
         if self.entries.len() >= SNAPSHOT_AFTER {
@@ -49,14 +50,14 @@ impl Disk {
         }
     }
 
-    /// The process died: of what was not synced a part may have got to the disk, from its start.
+    /// Simulates a crash, which keeps a random prefix of the unsynced entries.
     pub fn crash(&mut self) {
         let kept = self.rng.below(self.unsynced.len() as u64 + 1) as usize;
         self.unsynced.truncate(kept);
         self.entries.append(&mut self.unsynced);
     }
 
-    /// The state as the next process finds it.
+    /// Returns the state that a new process recovers from the snapshot and the log.
     pub fn recover(&self) -> Durable {
         let mut state = self.snapshot.clone();
         for entry in &self.entries {
@@ -66,12 +67,12 @@ impl Disk {
     }
 }
 
-/// Objects under their content hash.
+/// A content-addressed object store.
 #[derive(Debug)]
 pub(super) struct Store {
     pub rng: Rng,
     objects: BTreeMap<String, Arc<Vec<u8>>>,
-    /// Model versions: the job that published each.
+    /// The ID of the job that published each model version.
     pub versions: Vec<String>,
 }
 
@@ -80,20 +81,20 @@ impl Store {
         Self { rng, objects: BTreeMap::new(), versions: Vec::new() }
     }
 
-    /// Writes an object; it is there, whole, before the writer hears of it.
+    /// Writes an object atomically and returns its hash.
     pub fn put(&mut self, bytes: Vec<u8>) -> String {
         let hash = format!("{:016x}", fnv(FNV, &bytes));
         self.objects.insert(hash.clone(), Arc::new(bytes));
         hash
     }
 
-    /// An object, if it is there and is what its name says.
+    /// Returns an object, or `None` if it is missing or does not match its hash.
     pub fn get(&self, hash: &str) -> Option<Arc<Vec<u8>>> {
         let bytes = self.objects.get(hash)?;
         (format!("{:016x}", fnv(FNV, bytes)) == hash).then(|| Arc::clone(bytes))
     }
 
-    /// A bit of an object flips.
+    /// Corrupts an object by flipping one bit.
     pub fn damage(&mut self, hash: &str) {
         if let Some(bytes) = self.objects.get_mut(hash) {
             let mut changed = bytes.to_vec();
@@ -110,7 +111,7 @@ impl Store {
         self.objects.remove(hash);
     }
 
-    /// Publishes a version of a job, unless it has one.
+    /// Publishes a model version for a job, unless it already has one. Returns the version number.
     pub fn publish(&mut self, job: &str) -> usize {
         let known = self.versions.iter().position(|by| by == job);
         known.unwrap_or_else(|| {
@@ -119,7 +120,7 @@ impl Store {
         })
     }
 
-    /// Time that an operation takes, µs.
+    /// Returns the random duration of one operation, in microseconds.
     pub fn delay(&mut self) -> u64 {
         MS + self.rng.below(30 * MS)
     }

@@ -1,5 +1,7 @@
-//! Drivers: take running jobs through their phases, journal what each gives, and end them once. They
-//! mirror `driver/` of the coordinator, whose awaits are the states here.
+//! Simulated job drivers. A driver takes a job through its phases, journals the result of each, and ends the job
+//! exactly once.
+//!
+//! It mirrors the coordinator's `driver` module. Each `await` there is a [`DriverState`] here.
 
 use std::collections::BTreeMap;
 
@@ -14,33 +16,33 @@ use super::problem::Work;
 use super::rng::{FNV, fnv};
 use super::world::World;
 
-/// Stage numbers that one phase may take.
+/// The number of stage numbers reserved for each phase.
 const STAGES_PER_PHASE: u32 = 10_000;
-/// Names of the phases, in order.
+/// The names of the phases, in order.
 const PHASES: [&str; 5] = ["plan", "prepare", "profile", "train", "publish"];
 
-/// What a driver waits for.
+/// The operation that a driver is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum At {
-    /// `JobStarted` in the log.
+    /// Committing `JobStarted` to the log.
     Starting,
-    /// Specification and checkpoint from the store.
+    /// Reading the job specification and the checkpoint from the store.
     Loading,
-    /// The document of a phase that an earlier leader finished.
+    /// Reading the result of a phase that an earlier leader finished.
     Replaying,
-    /// `PhaseEntered` in the log.
+    /// Committing `PhaseEntered` to the log.
     Entering,
-    /// The work document in the store.
+    /// Writing the stage specification to the store.
     Staging,
-    /// The stage's product.
+    /// Running the stage.
     InStage,
-    /// The phase's document in the store.
+    /// Writing the phase's result to the store.
     Storing,
-    /// `PhaseFinished` in the log.
+    /// Committing `PhaseFinished` to the log.
     Finishing,
 }
 
-/// One job under way.
+/// The state of one running job.
 #[derive(Debug)]
 pub(super) struct Driver {
     life: u64,
@@ -49,10 +51,10 @@ pub(super) struct Driver {
     phase: u32,
     journal: BTreeMap<u32, String>,
     checkpoint: Option<(u32, Resume)>,
-    /// Document of the open phase.
+    /// The hash of the current phase's result document.
     document: String,
     stage: Option<Stage>,
-    /// What profile and training gave.
+    /// The results of the profile and train phases.
     products: Vec<String>,
 }
 
@@ -68,7 +70,7 @@ impl Driver {
         }
     }
 
-    /// Remembers a phase's document and goes to the next one.
+    /// Records the result of the current phase and advances to the next one.
     fn leave(&mut self, document: String) {
         if matches!(PHASES.get(self.phase as usize), Some(&"profile" | &"train")) {
             self.products.push(document);
@@ -77,7 +79,7 @@ impl Driver {
     }
 }
 
-/// What an undisturbed run of a job on this problem ends with.
+/// Returns the result of a fault-free job on this problem.
 pub(super) fn expected(problem: usize) -> String {
     let problem = super::problem::problem(problem);
     result_of(&[problem.profile.result.clone(), problem.train.result.clone()])
@@ -91,7 +93,7 @@ impl World {
     pub fn start_driver(&mut self, job: JobId) {
         let now = self.clock();
         let Some(spec) = self.watch.book.spec(&job).cloned() else {
-            return self.violated("protocol", format!("{job} was started and nobody ordered it"));
+            return self.violated("protocol", format!("{job} was started but never submitted"));
         };
         let Some(leader) = self.leader() else { return };
         leader.lives += 1;
@@ -112,7 +114,7 @@ impl World {
         self.propose(Entry::JobStarted { job: job.clone(), now }, Then::Driver { job, life });
     }
 
-    /// Stops a driver; one that has just ended by itself does not hear it.
+    /// Stops a driver and ends its job. It does nothing if the driver has just finished by itself.
     pub fn stop_driver(&mut self, job: JobId, outcome: Outcome) {
         let Some(leader) = self.leader() else { return };
         if !leader.stops.remove(&job) {
@@ -130,11 +132,11 @@ impl World {
         self.coordinator.process.as_mut()?.drivers.get_mut(job).filter(|driver| driver.life == life)
     }
 
-    /// What the driver waited for is there.
+    /// Advances a driver after the operation that it was waiting for has finished.
     pub fn driver_goes_on(&mut self, job: &JobId, life: u64, reply: Option<Reply>) {
         let Some(driver) = self.driver(job, life) else { return };
         if let Some(Reply::Rejected(reason)) = reply {
-            return self.fail_driver(job.clone(), format!("the log refused an entry: {reason}"));
+            return self.fail_driver(job.clone(), format!("the log rejected an entry: {reason}"));
         }
         match driver.at {
             At::Starting => {
@@ -165,7 +167,7 @@ impl World {
         }
     }
 
-    /// Reads journal and checkpoint; one whose object is missing or damaged counts as none.
+    /// Loads the journal and the latest checkpoint. A checkpoint whose object is missing or corrupt is ignored.
     fn load(&mut self, job: &JobId, life: u64) {
         let Some(record) = self.coordinator.process.as_ref().and_then(|leader| leader.durable.jobs.get(job)) else { return };
         let finished =
@@ -179,7 +181,7 @@ impl World {
             };
             match state {
                 Some(state) => checkpoint = Some((saved.stage, Resume { step: saved.step, state: Some(state) })),
-                None => note!(self, "the checkpoint of {job} is damaged: its phase starts over"),
+                None => note!(self, "the checkpoint of {job} is corrupt: its phase restarts"),
             }
         }
         if checkpoint.is_some() {
@@ -260,14 +262,14 @@ impl World {
         }
     }
 
-    /// The stage is over.
+    /// Stores the result of a finished stage.
     pub fn stage_gave(&mut self, job: &JobId, life: u64, product: String) {
         let Some(driver) = self.driver(job, life) else { return };
         driver.stage = None;
         self.store_document(job, life, product);
     }
 
-    /// All phases are through: from here on the driver hears no stop.
+    /// Stores the job's result after the last phase. From here on, the driver can no longer be stopped.
     fn finish(&mut self, job: &JobId, life: u64) {
         let Some(driver) = self.leader().and_then(|leader| leader.drivers.remove(job)).filter(|driver| driver.life == life)
         else {
@@ -287,10 +289,10 @@ impl World {
         self.propose(entry, Then::Ended { job, outcome });
     }
 
-    /// The end is in the log: tells the engine and whoever watches.
+    /// Notifies the scheduler and the watching clients after the end of a job has been committed.
     pub fn ended(&mut self, job: JobId, outcome: Outcome, reply: Option<Reply>) {
         if let Some(Reply::Rejected(reason)) = reply {
-            return self.violated("protocol", format!("the end of {job} was refused: {reason}"));
+            return self.violated("protocol", format!("the end of {job} was rejected: {reason}"));
         }
         self.tell_engine(Event::JobEnded { job: job.clone() }, None);
         self.tell_watchers(&job, &outcome);

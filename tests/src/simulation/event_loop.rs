@@ -1,5 +1,5 @@
-//! The one owner of the engine: inputs become events, commands are carried out in order. It mirrors
-//! `event_loop.rs` of the coordinator.
+//! The simulated event loop. It owns the scheduler state machine, feeds it events, and executes its commands in order.
+//! It mirrors the coordinator's `event_loop` module.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -18,23 +18,23 @@ use super::network::{Blocks, Down};
 use super::problem::{Payload, Work, digest};
 use super::world::World;
 
-/// Time between checkpoints.
+/// The minimum time between checkpoints.
 const CHECKPOINT_EVERY: u64 = 5 * SECOND;
 
-/// A stage as the loop knows it.
+/// The event loop's state for an open stage.
 #[derive(Debug)]
 pub(super) struct StageEntry {
     pub work: Work,
     pub step: Step,
     pub message: Arc<Vec<u8>>,
-    /// Of the driver that opened it.
+    /// The ID of the driver that opened the stage.
     pub life: u64,
     pub host: Host,
-    /// Writes checkpoints, where the stage has any.
+    /// The checkpoint writer, if the stage has checkpoints.
     pub saver: Option<Saver>,
 }
 
-/// The driver's task that writes checkpoints.
+/// The state of the driver's task that writes checkpoints.
 #[derive(Debug)]
 pub(super) struct Saver {
     last: u64,
@@ -49,11 +49,13 @@ impl Saver {
 }
 
 impl World {
-    /// The one way to the engine: all that it is told and says is looked at, then carried out.
+    /// Queues an event for the scheduler and processes the queue. Every event and command passes through the invariant
+    /// checker.
     pub fn tell_engine(&mut self, event: Event, payload: Option<(WorkerId, Payload)>) {
         self.inbox.push_back((event, payload));
         if self.inbox.len() > 1 {
-            // Carrying out a command led here: its turn comes when the commands before it are done.
+            // This call is nested in the execution of a command. The outer call processes the event after the remaining
+            // commands.
             return;
         }
         while let Some((event, payload)) = self.inbox.front().cloned() {
@@ -115,7 +117,7 @@ impl World {
             }
             Command::CompleteStep { stage, .. } => self.host(&stage, Order::Complete),
             Command::AcceptSum { .. } | Command::RefuseSum { .. } | Command::Exchange(_) => {
-                self.violated("protocol", format!("no event asked for {command:?}"));
+                self.violated("protocol", format!("unexpected command {command:?}"));
             }
             Command::Note(_) => {}
             Command::Disconnect { worker, .. } => self.dismiss(worker, false),
@@ -123,7 +125,8 @@ impl World {
         }
     }
 
-    /// Drivers are tasks of their own: they hear of it a moment later, in order.
+    /// Schedules a message to the drivers. They are separate tasks, so they receive their messages in order after a
+    /// short delay.
     fn order_driver(&mut self, order: Then) {
         self.drivers_free = self.drivers_free.max(self.now) + self.network.rng.below(300);
         self.agenda.push(self.drivers_free, self.coordinator.owner(), Happening::Done(order));
@@ -177,7 +180,7 @@ impl World {
         self.host(&stage, Order::Begin);
     }
 
-    /// The stage's driver is done with it, or gone.
+    /// Closes a stage whose driver has finished with it or has been stopped.
     pub fn close_stage(&mut self, stage: &Stage) {
         if let Some(leader) = self.leader() {
             leader.stages.remove(stage);
@@ -202,7 +205,7 @@ impl World {
         self.stage_gave(&stage.job, entry.life, product);
     }
 
-    /// Takes the next state that is due for a checkpoint.
+    /// Starts writing the next state that is due for a checkpoint, unless a write is in progress.
     fn save_next(&mut self, stage: &Stage) {
         let (now, inline) = (self.now, self.character.inline_state);
         let Some(entry) = self.coordinator.process.as_mut().and_then(|leader| leader.stages.get_mut(stage)) else { return };
@@ -235,7 +238,7 @@ impl World {
             return;
         }
         if let Some(Reply::Rejected(reason)) = reply {
-            return self.violated("protocol", format!("a checkpoint of {stage} was refused: {reason}"));
+            return self.violated("protocol", format!("a checkpoint of {stage} was rejected: {reason}"));
         }
         self.counts.checkpoints += 1;
         if let Some(saver) = self.leader().and_then(|leader| leader.stages.get_mut(stage)).and_then(|entry| entry.saver.as_mut())
@@ -250,7 +253,7 @@ impl World {
         entry.is_some_and(|entry| entry.life == life)
     }
 
-    /// A driver's phase failed in the coordinator itself.
+    /// Fails a job because of an internal error in the coordinator.
     pub fn fail_driver(&mut self, job: JobId, message: String) {
         self.stop_driver(job, Outcome::Failed { kind: FailKind::Internal, message, result: None });
     }

@@ -1,6 +1,8 @@
-//! The thread of a stage: owns the program's state, merges accepted blocks along the tree, updates the
-//! state when a step is complete. It mirrors `host.rs` of the coordinator; it takes its orders one
-//! after the other, each a while after it was given.
+//! The simulated stage aggregator. It owns the algorithm's state, merges accepted blocks along the reduction tree, and
+//! updates the state when a step is complete.
+//!
+//! It mirrors the per-stage thread of the real coordinator, and processes its commands in order, each after a random
+//! delay.
 
 use std::collections::VecDeque;
 
@@ -15,14 +17,14 @@ use super::mutation::Mutation;
 use super::problem::{Payload, Work};
 use super::world::World;
 
-/// Where a stage starts from.
+/// The step and state from which a stage starts.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Resume {
     pub step: u64,
     pub state: Option<Vec<u8>>,
 }
 
-/// An order to the thread.
+/// A command for the aggregator.
 #[derive(Debug)]
 pub(super) enum Order {
     Begin,
@@ -30,21 +32,21 @@ pub(super) enum Order {
     Complete,
 }
 
-/// The thread.
+/// The aggregator of one stage.
 #[derive(Debug)]
 pub(super) struct Host {
     work: Work,
-    /// Absent for tasks, which have none.
+    /// The algorithm's state. Stages of one-off tasks have none.
     state: Option<State>,
     step: u64,
     merger: Merger<Vec<u8>>,
     inbox: VecDeque<Order>,
     free: u64,
-    /// The sum in order of arrival, for the mutation that takes that one.
+    /// The sum of the partials in arrival order. Only [`SimMutation::MergeInArrivalOrder`] uses it.
     arrival: Option<Vec<u8>>,
 }
 
-/// What an order led to.
+/// The result of processing a command.
 enum Turn {
     Nothing,
     Announce(Vec<u8>),
@@ -89,7 +91,7 @@ impl Host {
 
     fn update(&mut self, mutation: Option<Mutation>) -> Result<Turn, LearnError> {
         let merger = std::mem::replace(&mut self.merger, Merger::new(self.work.leaves()));
-        let total = merger.total().ok_or_else(|| LearnError::Data("a step was complete before all shards were in".into()))?;
+        let total = merger.total().ok_or_else(|| LearnError::Data("a step was completed before all shards were merged".into()))?;
         let arrival = self.arrival.take();
         let total = if mutation == Some(Mutation::MergesAsTheyCome) { arrival } else { total };
         let (Some(program), Some(mut state)) = (self.work.program(), self.state.take()) else {
@@ -107,7 +109,7 @@ impl Host {
         }
     }
 
-    /// The state as a checkpoint has it.
+    /// Serializes the state for a checkpoint.
     fn saved(&self) -> Result<Vec<u8>, LearnError> {
         let state = self.work.program().zip(self.state.as_ref()).map(|(program, state)| program.save(state)).transpose()?;
         Ok(state.unwrap_or_default())
@@ -115,7 +117,7 @@ impl Host {
 }
 
 impl World {
-    /// Gives the stage's thread an order.
+    /// Queues a command for a stage's aggregator.
     pub fn host(&mut self, stage: &Stage, order: Order) {
         let (now, owner) = (self.now, self.coordinator.owner());
         let pause = 20 + self.network.rng.below(400);
@@ -126,6 +128,7 @@ impl World {
         self.agenda.push(entry.host.free, owner, what);
     }
 
+    /// Lets a stage's aggregator process its next command.
     pub fn host_turns(&mut self, stage: &Stage, life: u64) {
         let mutation = self.mutation;
         let leader = self.coordinator.process.as_mut();

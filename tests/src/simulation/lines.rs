@@ -1,31 +1,31 @@
-//! Events, commands and entries as lines of a trace: short, and with all that matters.
+//! Formats scheduler events, commands and log entries as compact trace lines.
 
 use sheaf_cluster::{Command, Entry, Event, Reply};
 
-/// What the engine is told.
+/// Formats a scheduler event.
 pub(super) fn event(event: &Event) -> String {
     match event {
         Event::WorkerJoined { worker, threads } => format!("worker {worker} joined with {threads} threads"),
         Event::WorkerLost { worker, reason } => format!("worker {worker} lost: {reason}"),
-        Event::Heartbeat { worker } => format!("worker {worker} beats"),
-        Event::DrainRequested { worker } => format!("worker {worker} wants to leave"),
+        Event::Heartbeat { worker } => format!("heartbeat from worker {worker}"),
+        Event::DrainRequested { worker } => format!("drain requested for worker {worker}"),
         Event::JobQueued { job, namespace, priority, .. } => format!("{job} queued in {namespace} with priority {priority}"),
-        Event::CancelRequested { job } => format!("{job} to be cancelled"),
+        Event::CancelRequested { job } => format!("cancellation of {job} requested"),
         Event::JobEnded { job } => format!("{job} ended"),
         Event::StageOpened { stage, plan } => {
             let units = plan.boundaries.len();
             format!("{stage} opened: {} shards in {units} units, at most {:?} workers", plan.shards, plan.max_workers)
         }
         Event::StepReady { stage, step } => format!("{stage} step {step} ready"),
-        Event::Prepared { worker, stage, token } => format!("worker {worker} prepared {stage} under {token}"),
+        Event::Prepared { worker, stage, token } => format!("worker {worker} prepared {stage} with token {token}"),
         Event::BlockArrived { worker, stage, step, token, block, digest } => {
-            format!("worker {worker} sent {}:{} of {stage} step {step} under {token}: {digest:016x}", block.level, block.index)
+            format!("worker {worker} sent {}:{} of {stage} step {step} with token {token}: {digest:016x}", block.level, block.index)
         }
         Event::ShardFailed { worker, stage, token, shard, message, .. } => {
-            format!("worker {worker} failed shard {shard} of {stage} under {token}: {message}")
+            format!("worker {worker} failed shard {shard} of {stage} with token {token}: {message}")
         }
         Event::ShardsReturned { worker, stage, token, ranges } => {
-            format!("worker {worker} gives {ranges:?} of {stage} back under {token}")
+            format!("worker {worker} returns {ranges:?} of {stage} with token {token}")
         }
         Event::StageClosed { stage } => format!("{stage} closed"),
         Event::SumArrived { .. } | Event::Exchange(_) => format!("{event:?}"),
@@ -33,48 +33,48 @@ pub(super) fn event(event: &Event) -> String {
     }
 }
 
-/// What the engine wants done.
+/// Formats a scheduler command.
 pub(super) fn command(command: &Command) -> String {
     match command {
         Command::StartJob { job } => format!("start {job}"),
         Command::FailJob { job, kind, message, .. } => format!("fail {job} ({kind:?}): {message}"),
         Command::CancelJob { job } => format!("cancel {job}"),
         Command::OpenStage { worker, stage, token, prepare } => {
-            format!("worker {worker} opens {stage} under {token} and prepares {prepare:?}")
+            format!("worker {worker} opens {stage} with token {token} and prepares {prepare:?}")
         }
         Command::Compute { worker, stage, step, token, ranges } => {
-            format!("worker {worker} computes {ranges:?} of {stage} step {step} under {token}")
+            format!("worker {worker} computes {ranges:?} of {stage} step {step} with token {token}")
         }
         Command::CloseStage { worker, stage } => format!("worker {worker} closes {stage}"),
         Command::Accept { stage, step, block } => format!("accept {}:{} of {stage} step {step}", block.level, block.index),
         Command::Refuse { worker, stage, step, block, reason } => {
-            format!("refuse {}:{} of {stage} step {step} from worker {worker}: {reason}", block.level, block.index)
+            format!("reject {}:{} of {stage} step {step} from worker {worker}: {reason}", block.level, block.index)
         }
         Command::CompleteStep { stage, step } => format!("{stage} step {step} complete"),
         Command::AcceptSum { .. } | Command::RefuseSum { .. } | Command::Exchange(_) => format!("{command:?}"),
-        Command::Note(note) => format!("note on {}: {}", note.stage, note.text),
+        Command::Note(note) => format!("scheduling event in {}: {}", note.stage, note.text),
         Command::Disconnect { worker, reason } => format!("disconnect worker {worker}: {reason}"),
-        Command::DrainDone { worker } => format!("let worker {worker} go"),
+        Command::DrainDone { worker } => format!("release drained worker {worker}"),
     }
 }
 
-/// An entry of the log.
+/// Formats a log entry.
 pub(super) fn entry(entry: &Entry) -> String {
     match entry {
-        Entry::Kept { changes, .. } => format!("{} values kept", changes.len()),
+        Entry::Kept { changes, .. } => format!("{} values stored", changes.len()),
         Entry::LeaderStarted { .. } => "leader started".to_owned(),
-        Entry::JobSubmitted { job, key, .. } => format!("{job} submitted under {key:?}"),
+        Entry::JobSubmitted { job, key, .. } => format!("{job} submitted with key {key:?}"),
         Entry::JobStarted { job, .. } => format!("{job} started"),
         Entry::PhaseEntered { job, phase, .. } => format!("{job} enters {phase}"),
         Entry::PhaseFinished { job, number, document, .. } => format!("{job} finishes phase {number} with {document}"),
         Entry::Checkpoint { job, stage, step, .. } => format!("{job} checkpoint of stage {stage} before step {step}"),
-        Entry::CancelRequested { job, .. } => format!("{job} is to be cancelled"),
+        Entry::CancelRequested { job, .. } => format!("cancellation of {job} requested"),
         Entry::TokenUsed { token, .. } => format!("join token {token} used"),
         Entry::JobEnded { job, outcome, .. } => format!("{job} ended: {outcome:?}"),
     }
 }
 
-/// What applying an entry answered.
+/// Formats the result of applying a log entry.
 pub(super) fn reply(reply: &Reply) -> String {
     match reply {
         Reply::Ok => "ok".to_owned(),

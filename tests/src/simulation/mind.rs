@@ -1,4 +1,4 @@
-//! The engine under test, and what a mutation makes of it.
+//! The scheduler state machine under test, wrapped so that a mutation can tamper with its commands.
 
 use std::ops::Range;
 
@@ -6,18 +6,18 @@ use sheaf_cluster::{Command, Engine, Event, JobId, Millis, Stage, Step, Token, W
 
 use super::mutation::Mutation;
 
-/// The engine, perhaps broken.
+/// The production scheduler, with an optional injected bug.
 #[derive(Debug)]
 pub(super) struct Mind {
     pub engine: Engine,
     mutation: Option<Mutation>,
-    /// Workers that were held lost or leave, for mutations that treat them as if they did not.
+    /// The lost workers and, below, the draining ones. Some mutations treat them as if they were still active.
     lost: Vec<WorkerId>,
     leaving: Vec<WorkerId>,
     last: Option<Compute>,
 }
 
-/// The last order, to be given once more.
+/// A copy of a `Compute` command, which a mutation may issue again.
 #[derive(Debug, Clone)]
 struct Compute {
     stage: Stage,
@@ -119,7 +119,7 @@ impl Mind {
     }
 }
 
-/// Turns refusals for certain reasons into acceptance.
+/// Accepts the blocks that the scheduler rejected with a reason for which `matches_reason` is true.
 fn forgive(event: &Event, commands: Vec<Command>, reason: impl Fn(&str) -> bool) -> Vec<Command> {
     let Event::BlockArrived { stage, step, block, .. } = event else { return commands };
     let accept = |command: Command| match command {
@@ -131,7 +131,7 @@ fn forgive(event: &Event, commands: Vec<Command>, reason: impl Fn(&str) -> bool)
     commands.into_iter().map(accept).collect()
 }
 
-/// One order becomes one for each shard.
+/// Splits an assignment into one assignment per shard.
 fn scatter(command: Command) -> Vec<Command> {
     match command {
         Command::Compute { worker, stage, step, token, ranges } => {

@@ -1,18 +1,21 @@
-//! A whole cluster in one thread, from one seed: the real control engine and the real replicated state,
-//! a real learner merged along the real tree, and around them a simulated network, clocks, disks,
-//! processes, clients and faults. First chaos, then calm, and in calm everything has to heal.
+//! Deterministic simulation of a whole cluster, on one thread and from one seed.
+//!
+//! The scheduler state machine, the replicated state, the learners and the reduction tree are the production code. The
+//! network, clocks, disks, processes and clients are simulated. A run has a chaos period, in which faults are injected,
+//! and then a recovery period, in which every job must end.
 //!
 //! ```text
-//! clients ─▶ services ─▶ log (disk) ─▶ drivers ─▶ event loop ◀─▶ engine
+//! clients ─▶ services ─▶ log (disk) ─▶ drivers ─▶ event loop ◀─▶ scheduler
 //!                                        ▲            │ ▲
-//!                                        └─ stage threads  network ◀─▶ workers (learner)
+//!                                        └─ aggregators    network ◀─▶ workers (learner)
 //! ```
 //!
-//! One loop takes what is due next from the [`agenda`] and hands it to whom it concerns. No threads, no
-//! clock, no entropy: the same seed gives the same run, to the last line of its trace. What must hold is
-//! in [`invariants`], a file each; what proves that they can fail is in [`mutation`]. The glue between
-//! the pure parts (event loop, drivers, services, agent) is written again here as closely as possible,
-//! since the real one lives on threads and sockets.
+//! One loop takes the next event from the [`event_queue`] and delivers it to its owner. There are no threads, real
+//! clocks or entropy, so the same seed always produces the same trace. The properties that are checked are in
+//! [`invariants`], one per file. [`mutation`] injects deliberate bugs to prove that those checks can fail.
+//!
+//! The production event loop, drivers, services and worker agent use threads and sockets, so they are reimplemented
+//! here as faithfully as possible.
 
 macro_rules! note {
     ($world:ident, $($text:tt)*) => {

@@ -1,43 +1,43 @@
-//! Deliberate faults of the system under test: each breaks one promise, and the simulation has to find
-//! it. What no mutation breaks is not known to be checked.
+//! Mutation testing of the invariants. Each mutation is a deliberate bug that violates one guarantee, and the
+//! simulation must detect it. This proves that the invariants can fail.
 
-/// What is broken.
+/// A deliberate bug in the system under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mutation {
-    /// A block that is covered already is accepted once more.
+    /// A block whose shards are already covered is accepted again.
     TakesTwice,
-    /// What a lost worker owed is not ordered again.
+    /// The shards of a lost worker are not reassigned.
     ForgetsTheLost,
-    /// Blocks under a token that is no longer valid are accepted.
+    /// Blocks with a stale fencing token are accepted.
     HonoursStaleTokens,
-    /// The log answers before it has synced.
+    /// Log entries are acknowledged before they are synced.
     AnswersBeforeSync,
-    /// Partials are merged in the order of their arrival.
+    /// Partials are merged in arrival order instead of along the reduction tree.
     MergesAsTheyCome,
-    /// Workers that leave are given leases.
+    /// Draining workers are given new leases.
     LeasesToLeavers,
-    /// Workers that leave are let go while they owe shards.
+    /// Draining workers are released while they have unfinished shards.
     LetsGoTooEarly,
-    /// Commands go to workers that are held lost.
+    /// Commands are sent to lost workers.
     SpeaksToTheLost,
-    /// A second submit with a key makes a second job.
+    /// A repeated submission with the same idempotency key creates a second job.
     IgnoresKeys,
-    /// Shards are ordered from two workers without need.
+    /// Shards are needlessly assigned to two workers.
     OrdersTwice,
-    /// A job is failed for another one's shard.
+    /// A job fails because of another job's shard.
     BlamesTheInnocent,
-    /// Terms do not rise.
+    /// A new leader does not increase the term.
     KeepsItsTerm,
-    /// Every shard is an order of its own piece.
+    /// Every shard is sent as a separate assignment.
     Scatters,
-    /// A job's end is told before it is in the log.
+    /// Clients are notified of a job's end before it is in the log.
     TellsTooEarly,
     /// A model is published again after a restart.
     PublishesTwice,
 }
 
 impl Mutation {
-    /// All of them.
+    /// All mutations.
     pub const ALL: [Mutation; 15] = [
         Mutation::TakesTwice,
         Mutation::ForgetsTheLost,
@@ -56,7 +56,7 @@ impl Mutation {
         Mutation::PublishesTwice,
     ];
 
-    /// Its name on the command line.
+    /// Returns the value of `--mutation` that selects this mutation.
     pub fn name(self) -> &'static str {
         match self {
             Mutation::TakesTwice => "takes-twice",
@@ -77,26 +77,26 @@ impl Mutation {
         }
     }
 
-    /// The mutation of a name.
+    /// Looks up a mutation by its command-line name.
     pub fn named(name: &str) -> Option<Mutation> {
         Self::ALL.into_iter().find(|mutation| mutation.name() == name)
     }
 
-    /// The invariants that may catch it: which of them sees it first depends on the seed.
+    /// Returns the invariants that may detect this mutation. The seed determines which one detects it first.
     pub fn caught_by(self) -> &'static [&'static str] {
         match self {
             Mutation::TakesTwice => &["exact steps", "stale tokens"],
-            Mutation::ForgetsTheLost => &["nothing forgotten", "progress"],
+            Mutation::ForgetsTheLost => &["no orphaned shards", "progress"],
             Mutation::HonoursStaleTokens => &["stale tokens", "exact steps"],
-            Mutation::AnswersBeforeSync => &["acknowledged", "ended once", "rising", "one job per key"],
-            Mutation::MergesAsTheyCome => &["same bits"],
-            Mutation::LeasesToLeavers => &["drains", "lost workers", "one order"],
+            Mutation::AnswersBeforeSync => &["acknowledged", "ended once", "monotonicity", "one job per key"],
+            Mutation::MergesAsTheyCome => &["reproducibility"],
+            Mutation::LeasesToLeavers => &["drains", "lost workers", "single assignment"],
             Mutation::LetsGoTooEarly => &["drains", "lost workers"],
             Mutation::SpeaksToTheLost => &["lost workers"],
             Mutation::IgnoresKeys => &["one job per key", "acknowledged"],
-            Mutation::OrdersTwice => &["one order", "drains", "lost workers"],
-            Mutation::BlamesTheInnocent => &["outcomes", "nothing forgotten"],
-            Mutation::KeepsItsTerm => &["rising"],
+            Mutation::OrdersTwice => &["single assignment", "drains", "lost workers"],
+            Mutation::BlamesTheInnocent => &["outcomes", "no orphaned shards"],
+            Mutation::KeepsItsTerm => &["monotonicity"],
             Mutation::Scatters => &["bounded blocks"],
             Mutation::TellsTooEarly => &["ended once"],
             Mutation::PublishesTwice => &["published once"],

@@ -1,5 +1,7 @@
-//! The network between worker machines and the coordinator: control streams whose frames keep their
-//! order, payload calls that keep none, paths that are slow, cut both ways or one way.
+//! The simulated network between the workers and the coordinator.
+//!
+//! Control streams deliver their frames in order. RPCs may be reordered and duplicated. The link of a worker machine
+//! can be partitioned in one or both directions. "Up" is the direction from a worker to the coordinator.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -13,10 +15,10 @@ use super::problem::{Payload, Work};
 use super::rng::Rng;
 use super::world::World;
 
-/// A cut that lasts longer ends the connections that it cuts.
+/// A partition that lasts longer than this closes the affected connections.
 const KEEPALIVE: u64 = 15 * SECOND;
 
-/// What the coordinator says on a control stream.
+/// A control stream frame from the coordinator to a worker.
 #[derive(Debug, Clone)]
 pub(super) enum Down {
     Welcome { worker: WorkerId },
@@ -26,7 +28,7 @@ pub(super) enum Down {
     Leave { drained: bool },
 }
 
-/// What a worker says on a control stream.
+/// A control stream frame from a worker to the coordinator.
 #[derive(Debug, Clone)]
 pub(super) enum Up {
     Hello { threads: u32 },
@@ -37,7 +39,7 @@ pub(super) enum Up {
     Returned { stage: Stage, token: Token, shards: Vec<Range<u32>> },
 }
 
-/// Partials of one step from one worker.
+/// The partial results of one step from one worker.
 #[derive(Debug, Clone)]
 pub(super) struct Blocks {
     pub worker: WorkerId,
@@ -47,7 +49,7 @@ pub(super) struct Blocks {
     pub blocks: Vec<(Block, Payload)>,
 }
 
-/// A call beside the control stream.
+/// An RPC from a worker, outside the control stream.
 #[derive(Debug, Clone)]
 pub(super) struct Call {
     pub machine: usize,
@@ -56,7 +58,7 @@ pub(super) struct Call {
     pub ask: Ask,
 }
 
-/// What a call asks.
+/// The request of a worker's RPC.
 #[derive(Debug, Clone)]
 pub(super) enum Ask {
     Document { work: Work },
@@ -64,7 +66,7 @@ pub(super) enum Ask {
     Push(Blocks),
 }
 
-/// What a call is answered.
+/// The response to a worker's RPC.
 #[derive(Debug, Clone)]
 pub(super) enum Reply {
     Document(Work),
@@ -78,23 +80,27 @@ pub(super) struct Connection {
     pub machine: usize,
     pub worker: Owner,
     pub coordinator: Owner,
-    /// Number that the coordinator gave.
+    /// The worker ID that the coordinator assigned.
     pub id: Option<WorkerId>,
     pub up: VecDeque<Up>,
     pub down: VecDeque<Down>,
-    /// Whether each side still holds it.
+    /// Whether the connection is still open on the worker's side.
     pub worker_side: bool,
+    /// Whether the connection is still open on the coordinator's side.
     pub coordinator_side: bool,
+    /// The arrival time of the latest upstream frame. Later frames never arrive before it.
     last_up: u64,
     last_down: u64,
 }
 
-/// The path of one worker machine.
+/// The network link of one worker machine.
 #[derive(Debug, Default)]
 pub(super) struct Path {
-    /// The cut that blocks each direction.
+    /// The ID of the partition that blocks the upstream direction, if any.
     pub up: Option<u64>,
+    /// The ID of the partition that blocks the downstream direction, if any.
     pub down: Option<u64>,
+    /// The events that a partition is holding back. The flag is `true` for upstream events.
     held: Vec<(bool, Owner, Happening)>,
 }
 
@@ -108,16 +114,16 @@ impl Path {
     }
 }
 
-/// All connections, and how fast they are in this run.
+/// All connections, and the network conditions of this run.
 #[derive(Debug)]
 pub(super) struct Network {
     pub rng: Rng,
     pub connections: BTreeMap<u64, Connection>,
-    /// Usual delay, µs: half to one and a half of it.
+    /// The mean delay in microseconds. Actual delays range from 0.5 to 1.5 times this value.
     pub delay: u64,
-    /// Of a thousand messages, how many take up to a second.
+    /// The probability that a message is delayed by up to a second, per mille.
     pub laggards: u64,
-    /// Of a thousand calls, how many arrive twice.
+    /// The probability that an RPC arrives twice, per mille.
     pub duplicates: u64,
     next: u64,
 }
@@ -136,7 +142,7 @@ impl Network {
 }
 
 impl World {
-    /// A worker process connects to the coordinator process that is there.
+    /// Opens a connection between a worker process and a coordinator process, and returns its ID.
     pub fn connect(&mut self, machine: usize, worker: Owner, coordinator: Owner) -> u64 {
         let number = self.network.next;
         self.network.next += 1;
@@ -156,7 +162,7 @@ impl World {
         number
     }
 
-    /// Sends a frame up. One on a stream that is broken goes nowhere.
+    /// Sends a frame to the coordinator. The frame is dropped if the worker has closed the connection.
     pub fn send_up(&mut self, connection: u64, frame: Up) {
         let delay = self.network.delay();
         let Some(wire) = self.network.connections.get_mut(&connection).filter(|wire| wire.worker_side) else { return };
@@ -165,7 +171,7 @@ impl World {
         self.agenda.push(wire.last_up, wire.coordinator, Happening::Frame { connection, up: true });
     }
 
-    /// Sends a frame down. One on a stream that is broken goes nowhere.
+    /// Sends a frame to the worker. The frame is dropped if the coordinator has closed the connection.
     pub fn send_down(&mut self, connection: u64, frame: Down) {
         let delay = self.network.delay();
         let Some(wire) = self.network.connections.get_mut(&connection).filter(|wire| wire.coordinator_side) else { return };
@@ -174,7 +180,7 @@ impl World {
         self.agenda.push(wire.last_down, wire.worker, Happening::Frame { connection, up: false });
     }
 
-    /// Sends a call to whichever coordinator is there; now and then it arrives twice, the second time late.
+    /// Sends an RPC to the current coordinator. Occasionally a duplicate arrives later.
     pub fn send_call(&mut self, call: Call) {
         let Some(incarnation) = self.coordinator.serving() else { return };
         let times = 1 + u64::from(self.network.rng.chance(self.network.duplicates));
@@ -183,7 +189,7 @@ impl World {
             let at = self.now + self.network.delay() + late;
             if time > 0 {
                 self.counts.fault("duplicate call");
-                // A copy that a middle box kept may meet the next coordinator.
+                // A duplicate that a middlebox delayed may reach the next coordinator process.
                 self.agenda.push(at, Owner::Nature, Happening::Call(call.clone()));
             } else {
                 self.agenda.push(at, Owner::Coordinator(incarnation), Happening::Call(call.clone()));
@@ -198,7 +204,8 @@ impl World {
         self.agenda.push(self.now + delay, wire.worker, Happening::Reply { connection, call, reply });
     }
 
-    /// One side has let go: the other sees it when the news gets through.
+    /// Closes one side of a connection. The other side notices after a network delay or, if `silent`, after the
+    /// keep-alive timeout.
     pub fn hang_up(&mut self, connection: u64, by_worker: bool, silent: bool) {
         let delay = self.network.delay();
         let Some(wire) = self.network.connections.get_mut(&connection) else { return };
@@ -211,7 +218,7 @@ impl World {
         }
         if listens {
             let last = if by_worker { wire.last_up } else { wire.last_down };
-            // A machine that lost its power says nothing; the others' keep-alive finds out.
+            // A machine that loses power sends no reset, so the peer only finds out through its keep-alive.
             let delay = if silent { KEEPALIVE } else { delay };
             self.agenda.push(last.max(self.now + delay), other, Happening::Broken { connection });
         } else {
@@ -219,7 +226,7 @@ impl World {
         }
     }
 
-    /// Both sides see the connection break.
+    /// Resets a connection on both sides.
     pub fn reset(&mut self, connection: u64) {
         let Some(wire) = self.network.connections.get(&connection) else { return };
         let sides = [(wire.worker, wire.worker_side), (wire.coordinator, wire.coordinator_side)];
@@ -229,7 +236,7 @@ impl World {
         }
     }
 
-    /// Blocks one or both directions of a machine's path until the cut is mended.
+    /// Blocks one or both directions of a machine's link, and returns the ID of the partition.
     pub fn cut(&mut self, machine: usize, up: bool, down: bool) -> u64 {
         let cut = self.network.next;
         self.network.next += 1;
@@ -240,7 +247,7 @@ impl World {
         cut
     }
 
-    /// Ends a cut: what was held back goes on, in order.
+    /// Ends a partition and delivers the events that it held back.
     pub fn mend_path(&mut self, machine: usize, cut: u64) {
         let path = &mut self.machines[machine].path;
         path.up = path.up.filter(|by| *by != cut);
@@ -250,13 +257,13 @@ impl World {
         path.held = held;
         let free: Vec<(bool, Owner, Happening)> = free;
         for (_, owner, what) in free {
-            // Retransmission; frames stay in order, since their queue gives them out in order.
+            // Add a retransmission delay. Frames stay in order, because they are taken from the connection's queue.
             let late = self.network.rng.below(200 * MS);
             self.agenda.push(self.now + late, owner, what);
         }
     }
 
-    /// A cut has lasted: the connections over it are given up by both sides, each by its own keep-alive.
+    /// Closes a machine's connections on both sides if the partition is still in place when the keep-alive times out.
     pub fn keepalive(&mut self, machine: usize, cut: u64) {
         let path = &mut self.machines[machine].path;
         if path.up != Some(cut) && path.down != Some(cut) {
@@ -274,7 +281,7 @@ impl World {
         }
     }
 
-    /// Whether the path holds this back. Then it keeps it.
+    /// Returns the event if it can be delivered. If a partition blocks it, stores it for later and returns `None`.
     pub fn is_held(&mut self, owner: Owner, what: Happening) -> Option<(Owner, Happening)> {
         let route = match &what {
             Happening::Frame { connection, up } => self.machine_of(*connection).map(|machine| (machine, *up)),

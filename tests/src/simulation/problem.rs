@@ -1,5 +1,7 @@
-//! What jobs compute: small regressions by the real learners over generated shards, whose numbers lie so
-//! far apart that the order of additions shows in the last bits, and the undisturbed run of each.
+//! The workloads of simulated jobs: small regression problems that the real learners solve, with the fault-free result
+//! of each.
+//!
+//! The generated values differ so much in magnitude that a different summation order changes the low bits.
 
 use std::sync::{Arc, OnceLock};
 
@@ -13,38 +15,38 @@ use super::rng::{FNV, Rng, fnv};
 
 const FEATURES: usize = 3;
 
-/// A stage's document: what its shards or tasks are for.
+/// The specification of a stage. Each variant holds the index of a problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Work {
-    /// One-off tasks, one for each load unit.
+    /// One-off tasks, one per load unit (row group).
     Count(usize),
-    /// One task of one worker.
+    /// A single task on one worker.
     Write(usize),
-    /// A learner over the shards.
+    /// Trains a learner over the shards.
     Train(usize),
-    /// A statistic over the shards.
+    /// Computes statistics over the shards.
     Profile(usize),
 }
 
-/// A program and its undisturbed run.
+/// A distributed algorithm and the record of its fault-free run.
 pub(super) struct Solved {
     pub program: Box<dyn Program>,
-    /// Digest of each step's message.
+    /// The digest of each step's input.
     pub messages: Vec<u64>,
-    /// The result, as text (floats keep their bits).
+    /// The result as a JSON string, which preserves floats exactly.
     pub result: String,
 }
 
-/// A data set and what is done with it.
+/// A dataset, with the baselines for training and profiling on it.
 pub(super) struct Problem {
     pub shards: Vec<EncodedShard>,
-    /// First shards of the load units.
+    /// The first shard of each load unit.
     pub boundaries: Vec<u32>,
     pub train: Solved,
     pub profile: Solved,
 }
 
-/// All problems; solved once.
+/// Returns all problems. Their baselines are computed on first use.
 pub(super) fn problems() -> &'static [Problem] {
     static PROBLEMS: OnceLock<Vec<Problem>> = OnceLock::new();
     PROBLEMS.get_or_init(|| {
@@ -60,7 +62,7 @@ pub(super) fn problems() -> &'static [Problem] {
     })
 }
 
-/// A problem by its number.
+/// Returns the problem with the given index.
 pub(super) fn problem(number: usize) -> &'static Problem {
     &problems()[number % problems().len()]
 }
@@ -95,7 +97,7 @@ impl Recipe {
         Schema { features: (0..FEATURES).map(feature).collect(), classes }
     }
 
-    /// A few rows; every fifth shard has none.
+    /// Generates a shard with a few rows. Every fifth shard is empty.
     fn shard(&self, index: u32, rng: &mut Rng) -> EncodedShard {
         let rows = if index % 5 == 3 { 0 } else { rng.between(3, 9) as usize };
         let mut columns = vec![Vec::new(); FEATURES];
@@ -117,11 +119,11 @@ impl Recipe {
     }
 }
 
-/// The undisturbed run: one process, shard after shard, along the fixed tree.
+/// Computes a baseline in one process, merging the shards along the fixed reduction tree.
 fn solve(name: &str, params: Value, schema: Schema, shards: &[EncodedShard]) -> Solved {
     let spec = ProgramSpec { name: name.to_owned(), params, schema };
-    let program = spec.build().expect("the recipes name programs of the registry");
-    let (messages, result) = undisturbed(program.as_ref(), shards).expect("the generated data can be learnt from");
+    let program = spec.build().expect("the algorithm should be in the registry");
+    let (messages, result) = undisturbed(program.as_ref(), shards).expect("training on the generated data should succeed");
     Solved { program, messages, result: result.to_string() }
 }
 
@@ -159,7 +161,7 @@ impl Work {
         self.solved().map(|solved| solved.program.as_ref())
     }
 
-    /// What its encoded shards are kept under.
+    /// Returns the key under which workers cache the stage's encoded shards, or `None` if it reads no shards.
     pub fn view(self) -> Option<usize> {
         match self {
             Work::Train(number) | Work::Profile(number) => Some(number),
@@ -167,7 +169,7 @@ impl Work {
         }
     }
 
-    /// Shards or tasks.
+    /// Returns the number of shards or tasks, which are the leaves of the reduction tree.
     pub fn leaves(self) -> u32 {
         match self {
             Work::Count(_) => self.problem().boundaries.len() as u32,
@@ -176,12 +178,12 @@ impl Work {
         }
     }
 
-    /// What one task of [`Work::Count`] or [`Work::Write`] gives.
+    /// Returns the output of one task of [`SimStageSpec::Count`] or [`SimStageSpec::Write`].
     pub fn output(self, task: u32) -> Vec<u8> {
         task.to_le_bytes().to_vec()
     }
 
-    /// Two neighbours become one.
+    /// Merges the partials of two sibling nodes of the reduction tree.
     pub fn merge(self, left: Vec<u8>, right: Vec<u8>) -> Result<Vec<u8>, LearnError> {
         match self.program() {
             Some(program) => Ok(program.merge(program.read(&left)?, program.read(&right)?)?.encode()),
@@ -189,10 +191,10 @@ impl Work {
         }
     }
 
-    /// What a worker sends for these shards: partials merged into complete, aligned blocks.
+    /// Computes the partials of these shards and merges them into complete, aligned blocks, as a worker does.
     pub fn answer(self, ranges: &[std::ops::Range<u32>], message: &[u8]) -> Result<Vec<(Block, Payload)>, LearnError> {
         let program = self.program();
-        // None of these learners has chapters.
+        // None of these learners uses broadcast variables.
         let chapters = program.map(|program| program.chapters());
         let step = program.zip(chapters.as_ref()).map(|(program, chapters)| program.open(chapters, 0, message)).transpose()?;
         let mut blocks = Vec::new();
@@ -213,10 +215,10 @@ impl Work {
     }
 }
 
-/// Bytes of a block; `None` is the empty leaf.
+/// The bytes of a block, or `None` if its shards are empty.
 pub(super) type Payload = Option<Arc<Vec<u8>>>;
 
-/// Digest of a block's bytes.
+/// Returns the digest of a block's bytes.
 pub(super) fn digest(value: &Payload) -> u64 {
     value.as_ref().map_or(0, |bytes| fnv(FNV, bytes))
 }

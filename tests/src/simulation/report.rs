@@ -1,4 +1,4 @@
-//! What a run comes to: counts, the failure if there is one, and the sum over many seeds.
+//! Simulation reports: the statistics and outcome of one run, and a summary over many seeds.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,31 +10,31 @@ use sheaf_cluster::{FailKind, Outcome};
 use super::mutation::Mutation;
 use super::world::run;
 
-/// Failures that a summary keeps of each invariant.
+/// The number of failures per invariant that a summary keeps.
 const KEEP: usize = 3;
 
-/// What happened in a run, counted.
+/// The counters of one run, or their sums over many runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Things that happened.
+    /// The number of simulation events.
     pub events: u64,
-    /// Events that the engine was told.
+    /// The number of events that the scheduler processed.
     pub decisions: u64,
-    /// Steps that were completed.
+    /// The number of completed steps.
     pub steps: u64,
-    /// Blocks that were refused.
+    /// The number of rejected blocks.
     pub refused: u64,
-    /// Checkpoints that were committed.
+    /// The number of committed checkpoints.
     pub checkpoints: u64,
-    /// Jobs that went on from one.
+    /// The number of jobs that resumed from a checkpoint.
     pub resumed: u64,
-    /// Coordinators that were killed and started again.
+    /// The number of coordinator crashes and restarts.
     pub coordinator_restarts: u64,
-    /// Simulated time, µs.
+    /// The simulated time in microseconds.
     pub simulated: u64,
-    /// Faults by kind.
+    /// The number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// Ends of jobs by kind.
+    /// The number of ended jobs, by outcome.
     pub ends: BTreeMap<&'static str, u64>,
 }
 
@@ -44,16 +44,16 @@ impl Counts {
         *self.faults.entry(kind).or_default() += 1;
     }
 
-    /// Counts a job's end. `poisoned`: it had a poison shard.
+    /// Counts the outcome of a job. `poisoned` is whether the job had a poison shard.
     pub(super) fn ended(&mut self, outcome: &Outcome, poisoned: bool) {
         let kind = match outcome {
             Outcome::Succeeded { .. } => "succeeded",
             Outcome::Cancelled => "cancelled",
-            Outcome::Failed { kind: FailKind::Deadline, .. } => "failed by its deadline",
-            Outcome::Failed { kind: FailKind::Data, .. } if poisoned => "failed for its poison shard",
-            Outcome::Failed { kind: FailKind::Data, message, .. } if message.contains("ended") => "failed for a shard by chance",
-            Outcome::Failed { kind: FailKind::Data, .. } => "failed for a shard without room",
-            Outcome::Failed { .. } => "failed otherwise",
+            Outcome::Failed { kind: FailKind::Deadline, .. } => "failed: deadline exceeded",
+            Outcome::Failed { kind: FailKind::Data, .. } if poisoned => "failed: poison shard",
+            Outcome::Failed { kind: FailKind::Data, message, .. } if message.contains("ended") => "failed: shard wrongly suspected",
+            Outcome::Failed { kind: FailKind::Data, .. } => "failed: spill disk full",
+            Outcome::Failed { .. } => "failed: other reason",
         };
         *self.ends.entry(kind).or_default() += 1;
     }
@@ -76,37 +76,37 @@ impl Counts {
     }
 }
 
-/// What a run comes to.
+/// The result of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
-    /// Its seed.
+    /// The seed.
     pub seed: u64,
-    /// What kind of run the seed gives.
+    /// The name of the run's profile.
     pub character: &'static str,
-    /// Hash of its whole trace.
+    /// The hash of the whole trace.
     pub hash: u64,
-    /// Lines of its trace.
+    /// The number of lines in the trace.
     pub lines: u64,
-    /// What happened.
+    /// The run's counters.
     pub counts: Counts,
-    /// The first breach of an invariant.
+    /// The first invariant violation, if any.
     pub failure: Option<Failure>,
 }
 
-/// An invariant that did not hold.
+/// An invariant violation, with the information needed to replay it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     /// The seed.
     pub seed: u64,
-    /// What kind of run it gives.
+    /// The name of the run's profile.
     pub character: &'static str,
-    /// Which invariant.
+    /// The name of the violated invariant.
     pub invariant: &'static str,
-    /// What broke it.
+    /// A description of the violation.
     pub what: String,
-    /// When, in µs of simulated time.
+    /// The simulated time of the violation, in microseconds.
     pub at: u64,
-    /// What was broken on purpose.
+    /// The deliberate bug that was injected, if any.
     pub mutation: Option<Mutation>,
     /// The last lines of the trace.
     pub last: Vec<String>,
@@ -118,26 +118,26 @@ impl fmt::Display for Failure {
             writeln!(f, "{line}")?;
         }
         let seconds = self.at as f64 / 1e6;
-        writeln!(f, "seed {} ({}) breaks `{}` after {seconds:.3} s: {}", self.seed, self.character, self.invariant, self.what)?;
+        writeln!(f, "seed {} ({}) violates `{}` after {seconds:.3} s: {}", self.seed, self.character, self.invariant, self.what)?;
         let mutation = self.mutation.map_or_else(String::new, |mutation| format!(" --mutation {}", mutation.name()));
         write!(f, "replay: cargo run -p sheaf-tests --features tools --bin simulate -- --seed {}{mutation} --trace", self.seed)
     }
 }
 
-/// Many runs.
+/// The aggregated results of many runs.
 #[derive(Debug, Clone, Default)]
 pub struct Summary {
-    /// Runs.
+    /// The number of runs.
     pub runs: u64,
-    /// Runs by character.
+    /// The number of runs, by profile.
     pub characters: BTreeMap<&'static str, u64>,
-    /// The sum of what happened.
+    /// The sums of the runs' counters.
     pub counts: Counts,
-    /// The longest time from start to the end of everything, µs.
+    /// The simulated time of the longest run, in microseconds.
     pub longest: u64,
-    /// Runs that failed, by invariant.
+    /// The number of failed runs, by invariant.
     pub failed: BTreeMap<&'static str, u64>,
-    /// The first of them by seed, a few of each invariant.
+    /// The first few failures of each invariant, sorted by seed.
     pub failures: Vec<Failure>,
 }
 
@@ -169,12 +169,12 @@ impl fmt::Display for Summary {
         line("runs", self.runs.to_string())?;
         line("failed runs", self.failed.values().sum::<u64>().to_string())?;
         for (invariant, count) in &self.failed {
-            line(&format!("  breaking `{invariant}`"), count.to_string())?;
+            line(&format!("  violating `{invariant}`"), count.to_string())?;
         }
         line("events", counts.events.to_string())?;
-        line("decisions of the engine", counts.decisions.to_string())?;
+        line("scheduler events", counts.decisions.to_string())?;
         line("steps completed", counts.steps.to_string())?;
-        line("blocks refused", counts.refused.to_string())?;
+        line("blocks rejected", counts.refused.to_string())?;
         line("checkpoints committed", counts.checkpoints.to_string())?;
         line("jobs resumed from a checkpoint", counts.resumed.to_string())?;
         line("coordinator restarts", counts.coordinator_restarts.to_string())?;
@@ -189,14 +189,14 @@ impl fmt::Display for Summary {
             line(&format!("  {kind}"), count.to_string())?;
         }
         for (kind, count) in &self.characters {
-            line(&format!("runs of character {kind}"), count.to_string())?;
+            line(&format!("runs with profile {kind}"), count.to_string())?;
         }
         Ok(())
     }
 }
 
-/// Runs the seeds `first`, `first + 1` … on so many threads, each run in one of them. Stops early when
-/// `until_failure` is set and a run fails.
+/// Runs `runs` consecutive seeds, starting at `first`, on a pool of threads. If `until_failure` is set, it stops after
+/// the first failure.
 pub fn many(first: u64, runs: u64, threads: usize, mutation: Option<Mutation>, until_failure: bool) -> Summary {
     let (next, stop) = (AtomicU64::new(first), AtomicBool::new(false));
     let summary = Mutex::new(Summary::default());

@@ -1,24 +1,24 @@
-//! Where all chance comes from: splitmix64, one stream for each purpose, so that a draw more in one
-//! place changes nothing elsewhere.
+//! Seeded random number generation with SplitMix64. Each purpose has its own stream, so an extra sample in one place
+//! does not affect the others.
 
-/// A stream of numbers that is a function of seed and purpose.
+/// A stream of random numbers that is determined by a seed and a purpose.
 #[derive(Debug, Clone)]
 pub(crate) struct Rng {
     state: u64,
 }
 
-/// FNV-1a over bytes, from a given start: for purposes, digests and the trace.
+/// Computes the FNV-1a hash of `bytes`, continuing from `start`.
 pub(super) fn fnv(start: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(start, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3))
 }
 
-/// Where FNV-1a starts.
+/// The initial value of FNV-1a.
 pub(super) const FNV: u64 = 0xcbf2_9ce4_8422_2325;
 
 impl Rng {
     pub fn new(seed: u64, purpose: &str) -> Self {
         let mut rng = Self { state: seed ^ fnv(FNV, purpose.as_bytes()) };
-        // Neighbouring seeds part at once.
+        // Mix once, so that consecutive seeds produce unrelated streams.
         rng.state = rng.next();
         rng
     }
@@ -31,17 +31,17 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number below `end`; 0 if that is 0.
+    /// Returns a number in `0..end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(end)) >> 64) as u64
     }
 
-    /// A number from `low` to `high`, both possible.
+    /// Returns a number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    /// True in `per_mille` of a thousand cases.
+    /// Returns `true` with probability `per_mille / 1000`.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
@@ -50,9 +50,9 @@ impl Rng {
         items.get(self.below(items.len() as u64) as usize).copied()
     }
 
-    /// A number between -1 and 1.
+    /// Returns a number in [-1, 1).
     pub fn signed(&mut self) -> f64 {
-        // 53 bits: exact.
+        // 53 bits convert to `f64` exactly.
         (self.next() >> 11) as f64 / (1_u64 << 52) as f64 - 1.0
     }
 }

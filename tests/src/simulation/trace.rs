@@ -1,14 +1,14 @@
-//! What happened, line by line: hashed always, the last lines kept, all of them printed on demand.
+//! The trace of a run. Every line is hashed, the last lines are kept for failure reports, and all lines can be printed.
 
 use std::collections::VecDeque;
 use std::fmt::{Arguments, Write as _};
 
 use super::rng::{FNV, fnv};
 
-/// Lines that a failure shows.
+/// The number of lines in a failure report.
 const KEEP: usize = 60;
 
-/// A run's history.
+/// The hash, length and last lines of a run's trace.
 #[derive(Debug, Default)]
 pub(super) struct Trace {
     hash: Option<u64>,
@@ -22,7 +22,7 @@ impl Trace {
         Self { print, ..Self::default() }
     }
 
-    /// Adds a line, at a time in µs.
+    /// Appends a line. `now` is the simulated time in microseconds.
     pub fn line(&mut self, now: u64, text: Arguments<'_>) {
         let mut line = if self.last.len() >= KEEP { self.last.pop_front().unwrap_or_default() } else { String::new() };
         line.clear();

@@ -1,5 +1,7 @@
-//! A worker machine and its process: joins, beats, opens stages, computes orders with the real learner,
-//! pushes blocks, leaves when asked to, and comes back when its connection breaks. It mirrors the agent.
+//! The simulated worker. It mirrors the agent of the real worker.
+//!
+//! It joins the cluster, sends heartbeats, opens stages, computes its assignments with the real learner and pushes the
+//! blocks. It drains on request and reconnects when its connection breaks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -14,9 +16,9 @@ use super::network::{Ask, Blocks, Call, Down, Path, Reply, Up};
 use super::problem::{Payload, Work};
 use super::world::World;
 
-/// Time between heartbeats, µs.
+/// The time between heartbeats, in microseconds.
 pub(super) const HEARTBEAT: u64 = SECOND;
-/// How long a leaving worker waits for its leave.
+/// The time that a draining worker waits for the coordinator to release it.
 const DRAIN_TIMEOUT: u64 = 25 * SECOND;
 
 /// A machine that can run a worker.
@@ -24,14 +26,14 @@ const DRAIN_TIMEOUT: u64 = 25 * SECOND;
 pub(super) struct Machine {
     pub incarnation: u32,
     pub process: Option<Process>,
-    /// While the process is stopped: what waits for it.
+    /// The events that are deferred while the process is suspended. `None` if it is not suspended.
     pub backlog: Option<Vec<(Owner, Happening)>>,
     pub path: Path,
-    /// It computes this many times slower than usual.
+    /// The factor by which the machine computes more slowly than usual.
     pub slowness: u64,
-    /// Its heartbeats come at this per mille of their time.
+    /// The clock drift: the actual heartbeat interval, per mille of the nominal one.
     pub drift: u64,
-    /// Its spill folder has no room.
+    /// Whether the spill directory is full.
     pub spill_full: bool,
     pub threads: u32,
 }
@@ -41,12 +43,12 @@ pub(super) struct Machine {
 pub(super) struct Process {
     session: Option<Session>,
     pub leaving: bool,
-    /// Encoded shards, by the work's problem.
+    /// The encoded shards in the cache, as (problem, shard).
     cache: BTreeSet<(usize, u32)>,
     next: u64,
 }
 
-/// What a process has while it is joined.
+/// The state of a worker while it is connected to a coordinator.
 #[derive(Debug)]
 struct Session {
     connection: u64,
@@ -56,7 +58,7 @@ struct Session {
     calls: BTreeMap<u64, For>,
 }
 
-/// What a call's answer is for.
+/// The stage or task that is waiting for the response to an RPC.
 #[derive(Debug, Clone)]
 enum For {
     Stage(Stage),
@@ -64,18 +66,20 @@ enum For {
     Push(u64),
 }
 
+/// A stage that is open on a worker.
 #[derive(Debug, Default)]
 struct Open {
     work: Option<Work>,
-    /// Opens that wait for the document.
+    /// The `Open` frames that are waiting for the stage specification.
     asked: Vec<(Token, Vec<Range<u32>>)>,
-    /// Tasks that wait for the document.
+    /// The tasks that are waiting for the stage specification.
     waiting: Vec<u64>,
-    /// Tasks that wait for their turn: one computes at a time.
+    /// The tasks that are ready to run. They run one at a time.
     queue: VecDeque<u64>,
     busy: bool,
 }
 
+/// A shard assignment in progress.
 #[derive(Debug)]
 struct Task {
     stage: Stage,
@@ -99,18 +103,18 @@ impl Machine {
         self.process.as_mut()?.session.as_mut()
     }
 
-    /// The session over a connection, if it is still that one.
+    /// Returns the current session if it uses the given connection.
     fn session_over(&mut self, connection: u64) -> Option<&mut Session> {
         self.session().filter(|session| session.connection == connection)
     }
 
-    /// The connection of the process, if it has one.
+    /// Returns the connection of the worker process, if it has one.
     pub fn connection(&self) -> Option<u64> {
         Some(self.process.as_ref()?.session.as_ref()?.connection)
     }
 }
 
-/// Life and death.
+/// Startup, connections and shutdown.
 impl World {
     pub fn owner(&self, machine: usize) -> Owner {
         Owner::Worker(machine, self.machines[machine].incarnation)
@@ -129,7 +133,7 @@ impl World {
         self.agenda.push(at, self.owner(machine), Happening::Connect);
     }
 
-    /// The process is gone, at once. `silent`: its machine as well, so that nobody resets its connections.
+    /// Kills the process immediately. If `silent`, the whole machine goes down, so its connection is not reset.
     pub fn kill_worker(&mut self, machine: usize, silent: bool) {
         let connection = self.machines[machine].connection();
         self.machines[machine].process = None;
@@ -138,7 +142,7 @@ impl World {
             self.hang_up(connection, true, silent);
         }
         if self.is_calm {
-            // In calm every machine has a worker; the storm's faults bring theirs back themselves.
+            // After the chaos period, every dead worker is restarted. During it, each fault schedules its own restart.
             self.agenda.push(self.now + SECOND, Owner::Nature, Happening::Mend(Mend::Worker(machine)));
         }
     }
@@ -162,7 +166,7 @@ impl World {
         self.send_up(connection, Up::Hello { threads });
     }
 
-    /// The session is over: orders are forgotten, shards are kept, and the worker dials again.
+    /// Ends a session and schedules a reconnect. The worker forgets its assignments but keeps its cached shards.
     pub fn drop_session(&mut self, machine: usize, connection: u64) {
         let owner = self.owner(machine);
         let Some(process) = self.machines[machine].process.as_mut() else { return };
@@ -187,7 +191,7 @@ impl World {
         self.agenda.push(at, self.owner(machine), Happening::Beat { connection });
     }
 
-    /// SIGTERM.
+    /// Starts draining a worker, as SIGTERM does.
     pub fn drain_worker(&mut self, machine: usize) {
         let owner = self.owner(machine);
         let Some(process) = self.machines[machine].process.as_mut().filter(|process| !process.leaving) else { return };
@@ -202,7 +206,7 @@ impl World {
     }
 }
 
-/// The agent.
+/// The worker agent.
 impl World {
     pub fn worker_hears(&mut self, machine: usize, connection: u64, frame: Down) {
         let Some(session) = self.machines[machine].session_over(connection) else { return };
@@ -218,7 +222,7 @@ impl World {
             Down::Open { stage, token, prepare, work } => self.open_stage_here(machine, stage, token, prepare, work),
             Down::Compute { stage, step, token, ranges, message } => {
                 if !session.stages.contains_key(&stage) {
-                    return self.violated("protocol", format!("{stage} was ordered from machine {machine} before it was opened"));
+                    return self.violated("protocol", format!("shards of {stage} were assigned to machine {machine} before the stage was opened"));
                 }
                 let task = Task { stage: stage.clone(), step, token, ranges, message, pushes: VecDeque::new() };
                 let number = self.number(machine);
@@ -233,7 +237,7 @@ impl World {
             }
             Down::Leave { drained } => {
                 if drained {
-                    note!(self, "machine {machine} leaves");
+                    note!(self, "the worker on machine {machine} has drained and exits");
                     return self.kill_worker(machine, false);
                 }
                 self.drop_session(machine, connection);
@@ -268,7 +272,8 @@ impl World {
         }
     }
 
-    /// The document is here: prepares what was asked for, then reports.
+    /// Loads the shards of the pending `Open` frames and schedules their confirmations, once the stage specification
+    /// has arrived.
     fn get_ready(&mut self, machine: usize, stage: &Stage) {
         let owner = self.owner(machine);
         let Some(session) = self.machines[machine].session() else { return };
@@ -311,11 +316,11 @@ impl World {
                 self.fail_task(machine, task, first, "fetch the step's message: the step is over", false);
             }
             (For::Push(task), Reply::Pushed) => self.push_next(machine, task),
-            (purpose, reply) => self.violated("protocol", format!("{purpose:?} was answered {reply:?}")),
+            (purpose, reply) => self.violated("protocol", format!("unexpected response for {purpose:?}: {reply:?}")),
         }
     }
 
-    /// Brings a task as far as it gets: document, message, its turn.
+    /// Advances a task. It needs the stage specification, then the step input, and then waits in the stage's queue.
     fn task_goes_on(&mut self, machine: usize, number: u64) {
         let Some(session) = self.machines[machine].session() else { return };
         let Some(task) = session.tasks.get(&number) else { return };
@@ -347,7 +352,7 @@ impl World {
         self.agenda.push(self.now + MS + encoding + cost, owner, Happening::Computed { connection, task });
     }
 
-    /// Time to read and encode what the cache lacks; it has it from then on.
+    /// Adds shards to the cache, and returns the time needed to read and encode those that were missing.
     fn encoding(&mut self, machine: usize, work: Work, ranges: &[Range<u32>]) -> u64 {
         let Some(view) = work.view() else { return 0 };
         let place = &mut self.machines[machine];
@@ -356,6 +361,8 @@ impl World {
         fresh * 4 * self.character.shard_cost * place.slowness / u64::from(place.threads)
     }
 
+    /// Computes the blocks of a task whose simulated time has elapsed, and pushes them. Poison or a full spill disk
+    /// fails the task instead.
     pub fn computed(&mut self, machine: usize, connection: u64, number: u64) {
         let Some(session) = self.machines[machine].session_over(connection) else { return };
         let Some(task) = session.tasks.get(&number) else { return };
@@ -370,7 +377,7 @@ impl World {
         if self.machines[machine].spill_full && work.view().is_some() && self.chaos.chance(500) {
             let shards: Vec<u32> = ranges.into_iter().flatten().collect();
             let shard = self.chaos.pick(&shards).unwrap_or(0);
-            self.counts.fault("shard failed for want of room");
+            self.counts.fault("shard failed: spill disk full");
             self.fail_task(machine, number, shard, "spill a shard: no space left on device", true);
             return self.next_turn(machine, &stage);
         }
@@ -412,7 +419,8 @@ impl World {
         }
     }
 
-    /// Nothing of the order was sent: the guilty shard is reported, the others are given back.
+    /// Fails a task before any of its blocks were sent. Reports the failed shard and returns the others to the
+    /// coordinator.
     fn fail_task(&mut self, machine: usize, number: u64, guilty: u32, message: &str, counts: bool) {
         let Some(session) = self.machines[machine].session() else { return };
         let connection = session.connection;
@@ -427,13 +435,13 @@ impl World {
         }
     }
 
-    /// A poison shard ends its worker, or cannot be read.
+    /// Crashes the worker or fails the task if the ranges contain a poison shard. Returns whether they do.
     fn meets_poison(&mut self, machine: usize, task: u64, stage: &Stage, work: Work, ranges: &[Range<u32>]) -> bool {
         let Some(poison) = self.watch.book.poison(&stage.job).filter(|poison| poison.is_in(work)) else { return false };
         if !ranges.iter().any(|range| range.contains(&poison.shard)) {
             return false;
         }
-        self.counts.fault("poison shard met");
+        self.counts.fault("poison shard hit");
         match poison.kind {
             PoisonKind::Kills => {
                 note!(self, "shard {} of {stage} kills machine {machine}", poison.shard);
@@ -451,7 +459,7 @@ impl World {
     }
 }
 
-/// Ranges less one shard.
+/// Removes one shard from a list of ranges.
 fn without(ranges: Vec<Range<u32>>, shard: u32) -> Vec<Range<u32>> {
     let cut = |range: Range<u32>| match range.contains(&shard) {
         true => [range.start..shard, shard + 1..range.end],

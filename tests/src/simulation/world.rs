@@ -1,4 +1,4 @@
-//! The world: all machines, what is due next, and the loop that lets it happen.
+//! The complete state of a simulation, and its main loop.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,10 +19,10 @@ use super::rng::Rng;
 use super::trace::Trace;
 use super::worker::Machine;
 
-/// How long after the storm every job must have come to its end, µs.
+/// The time after the chaos period within which every job must end, in microseconds.
 pub(super) const HEALS_WITHIN: u64 = 120 * SECOND;
 
-/// Everything there is.
+/// All machines, clients and pending events of one run.
 pub(super) struct World {
     pub now: u64,
     pub agenda: Agenda,
@@ -39,20 +39,20 @@ pub(super) struct World {
     pub mutation: Option<Mutation>,
     pub is_calm: bool,
     pub next_job: u64,
-    /// What the event loop is to tell the engine; the first is in hand.
+    /// The events that are queued for the scheduler. The first one is being processed.
     pub inbox: VecDeque<(Event, Option<(WorkerId, Payload)>)>,
-    /// When the drivers' supervisor has taken all its orders.
+    /// The time at which the drivers will have received all messages sent so far.
     pub drivers_free: u64,
 }
 
-/// Runs a seed to its end. `trace` prints every line of it.
+/// Runs the simulation for one seed. If `trace` is set, every line of the trace is printed.
 pub fn run(seed: u64, mutation: Option<Mutation>, trace: bool) -> Verdict {
     let mut world = World::new(seed, mutation, trace);
     let ended = catch_unwind(AssertUnwindSafe(|| world.go()));
     if let Err(panic) = ended {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        world.violated("no panics", text.unwrap_or_else(|| "a panic without words".to_owned()));
+        world.violated("no panics", text.unwrap_or_else(|| "a panic without a message".to_owned()));
     }
     world.verdict(seed)
 }
@@ -103,6 +103,8 @@ impl World {
         self.agenda.push(self.character.storm, Owner::Nature, Happening::Calm);
     }
 
+    /// Delivers events until an invariant is violated, the time limit is reached, or all clients are done after the
+    /// chaos period.
     fn go(&mut self) {
         let end = self.character.storm + HEALS_WITHIN;
         while self.watch.breach.is_none() && !(self.is_calm && self.clients.iter().all(Client::is_done)) {
@@ -127,13 +129,13 @@ impl World {
         };
         let left = self.clients.iter().enumerate().filter(|(_, client)| !client.is_done());
         let tell = |(number, client): (usize, &Client)| match &client.job {
-            Some(job) => format!("{job} of client {number}, which {}", waits(job).unwrap_or_else(|| "is under way".to_owned())),
-            None => format!("the submit of client {number}"),
+            Some(job) => format!("{job} of client {number}, which {}", waits(job).unwrap_or_else(|| "is still running".to_owned())),
+            None => format!("the submission of client {number}"),
         };
         left.map(tell).collect()
     }
 
-    /// Hands something to whom it concerns, if it lives and is not stopped.
+    /// Delivers an event to its owner. The event is dropped if the owner is dead, and deferred if it is suspended.
     pub fn deliver(&mut self, owner: Owner, what: Happening) {
         let (alive, backlog) = match owner {
             Owner::Nature => (true, None),
@@ -181,7 +183,7 @@ impl World {
             Happening::Opened { connection, stage, token } => self.stage_opened(machine, connection, stage, token),
             Happening::Computed { connection, task } => self.computed(machine, connection, task),
             Happening::GiveUp => self.kill_worker(machine, false),
-            other => self.violated("protocol", format!("a worker got {other:?}")),
+            other => self.violated("protocol", format!("unexpected event for a worker: {other:?}")),
         }
     }
 
@@ -211,11 +213,12 @@ impl World {
             Happening::Client(client, errand) => self.client_acts(client, errand),
             Happening::Request { client, number, request } => self.requested(client, number, request),
             Happening::Answer { client, number, job, answer } => self.client_hears(client, number, job, answer),
-            other => self.violated("protocol", format!("nobody expects {other:?}")),
+            other => self.violated("protocol", format!("unexpected event: {other:?}")),
         }
     }
 
-    /// Between an object and its pointer, an entry and its answer, the coordinator may die.
+    /// Randomly crashes the coordinator between two writes, such as between storing an object and committing its
+    /// pointer. Returns whether it crashed.
     fn dies_here(&mut self) -> bool {
         let dies = !self.is_calm && self.chaos.chance(self.character.crash_points);
         if dies && self.crash_coordinator() {
@@ -224,7 +227,7 @@ impl World {
         dies
     }
 
-    /// Something that the simulation itself takes for a breach.
+    /// Records a violation that the simulation itself detected, unless there is an earlier one.
     pub fn violated(&mut self, invariant: &'static str, what: String) {
         if self.watch.breach.is_none() {
             self.watch.breach = Some(Breach { invariant, what });

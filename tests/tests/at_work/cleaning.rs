@@ -1,4 +1,4 @@
-//! Cleaning never takes what a job or a model needs.
+//! Garbage collection: `sheaf store clean` never deletes anything that a job or a model needs.
 
 use sheaf_tests::cluster::PATIENCE;
 
@@ -23,7 +23,8 @@ fn jobs_whose_coordinator_is_away_go_on_and_ended_ones_are_still_shown() {
     cluster.start_coordinator();
     assert_eq!([&running, &queued].map(|job| cluster.wait_model(job)), [hash.as_str(); 2]);
     cluster.until("nothing to be held", |cluster| cluster.run(&words(&format!("{CLEAN} 1ms"))).json()["held_by"].as_null());
-    // An order and a result for each job, one model and its profile. A kill in mid-write can also leave a temporary file.
+    // Expect a request and a result for each job, plus one model and its profile. A kill during a write can also leave
+    // a temporary file.
     let objects = std::fs::read_dir(cluster.folder().join("store/objects")).unwrap().map(|entry| entry.unwrap().path());
     let documents: Vec<_> = objects.filter(|path| path.extension().is_some_and(|extension| extension == "json")).collect();
     assert_eq!(documents.len(), 8, "{documents:#?}");

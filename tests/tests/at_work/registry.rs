@@ -1,4 +1,4 @@
-//! Who becomes production, who goes back, and which versions stay.
+//! Model registry: promotion, rollback and retention of versions.
 
 use serde_json::json;
 use sheaf_tests::{Sheaf, write_parts};
@@ -42,7 +42,7 @@ fn only_a_better_model_is_promoted_and_what_a_rollback_needs_is_kept() {
     assert_eq!([ask("models rollback m@3 production"), ask("models rollback m")].map(|told| told["version"].clone()), [3, 1]);
     assert_eq!(ask("models history m@4")[0]["why"], "asked");
     assert_eq!(ask("predict m@production --table rows=data --to out --monitor on")["monitor"]["rows"], 6000);
-    // Both are better than version 1, by the figures.
+    // The metrics of both of the following models are better than those of version 1, but neither is promoted.
     let text = |line| ask(line)["promotion"]["text"].as_str().unwrap().to_owned();
     assert!(text("run job.yaml --set train.trees=8").contains("has rolled it back"));
     sheaf.write("job.yaml", &job("m", "prepare: SELECT * REPLACE (-amount AS amount) FROM rows\npublish: {promote: production}"));

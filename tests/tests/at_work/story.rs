@@ -1,4 +1,5 @@
-//! "From notebook to production", word for word; a worker and the coordinator are killed while the model is trained again.
+//! Runs the commands of `docs/guides/production.md` verbatim. A worker and the coordinator are killed during
+//! retraining.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -43,7 +44,7 @@ fn published_served_drifted_retrained_promoted() {
     let start = |line: &str, number: usize| {
         let mut command = shell(folder, &format!("exec {line}"));
         command.envs(line.contains("coordinator").then_some(("SHEAF_ALERTS", &hook.url)));
-        // A worker with access of its own is no worker of an embedded cluster.
+        // Configure the stores explicitly, as a standalone worker would.
         command.env("SHEAF_STORES", "[]");
         let mut node = Node::start(line, command, &folder.join(format!("{number}.log")));
         wait_for(line, || {

@@ -1,4 +1,4 @@
-//! Triggers and alerts through crashes: never twice, never silently skipped.
+//! Triggers and alerts across coordinator crashes: no run is duplicated or silently skipped.
 
 use std::sync::atomic::Ordering;
 
@@ -13,7 +13,7 @@ fn light(name: &str, more: &str) -> String {
     format!("version: 1\nname: {name}\ntables: {{rows: data/}}\nchecks: [{{not_null: id}}]\n{more}\n")
 }
 
-/// The firings of a trigger, once so many are over.
+/// Waits until `count` firings of a trigger have finished, and returns all of its firings.
 #[track_caller]
 fn firings(cluster: &mut Cluster, name: &str, count: usize) -> Vec<Value> {
     cluster.until("firings", |cluster| {
@@ -27,7 +27,8 @@ fn each<'a>(values: &'a [Value], key: &str) -> Vec<&'a Value> {
     values.iter().map(|value| &value[key]).collect()
 }
 
-/// Arguments for a time of each day that has come so often, and does not come again soon; and those times.
+/// Returns the arguments of a daily schedule that has been due `days` times and is not due again soon, together with
+/// those times.
 fn past_days(days: i64) -> ([String; 4], Vec<i64>) {
     const HOUR: i64 = 3_600_000;
     let last = now_ns() / 1_000_000 / HOUR - 1;
@@ -53,7 +54,7 @@ fn every_time_runs_once_with_its_own_now_wherever_the_coordinator_ends() {
         cluster.coordinator().wait(PATIENCE);
     }
     cluster.start_coordinator();
-    // As a deployment does each time.
+    // Adding the same trigger again, as every deployment does, must not repeat its runs.
     cluster.run(&add).succeeded();
     for name in ["daily", "then"] {
         let all = firings(&mut cluster, name, 4);
@@ -82,7 +83,7 @@ fn files_that_come_while_nobody_looks_are_found_and_an_alert_waits_for_its_webho
     }
     cluster.start_coordinator();
     assert_eq!(each(&firings(&mut cluster, "look", 1), "cause"), ["new file a.parquet, and 1 more"]);
-    cluster.until("a try", |_| (hook.refused.load(Ordering::SeqCst) > 0).then_some(()));
+    cluster.until("a delivery attempt", |_| (hook.refused.load(Ordering::SeqCst) > 0).then_some(()));
     cluster.kill_coordinator();
     hook.is_down.store(false, Ordering::SeqCst);
     cluster.start_coordinator();
@@ -92,7 +93,7 @@ fn files_that_come_while_nobody_looks_are_found_and_an_alert_waits_for_its_webho
         alert["limits"][0]["value"].as_f64() > Some(0.0) && alert["since"].is_string() && alert["advice"].is_string(),
         "{alert}"
     );
-    cluster.until("the figures as metrics", |cluster| {
+    cluster.until("the drift metrics to be exported", |cluster| {
         let page = sheaf_tests::pages::shell(cluster.folder(), "curl -sf --noproxy 127.0.0.1 http://$(cat admin)/metrics")
             .output()
             .unwrap();
@@ -104,7 +105,7 @@ fn files_that_come_while_nobody_looks_are_found_and_an_alert_waits_for_its_webho
         wanted.iter().all(|line| String::from_utf8_lossy(&page.stdout).contains(line)).then_some(())
     });
     assert_eq!(cluster.list().len(), 2);
-    // A limit that is broken counts for a new trigger, though a look at another version came later.
+    // An active violation fires a new trigger, even though another version was monitored more recently.
     cluster.run(&words("submit job.yaml --wait --set train.trees=4 --set publish.alias=candidate")).succeeded();
     assert_eq!(cluster.run(&words("predict m@2 --store store --table rows=data --to out")).code, 8);
     cluster.write("then.yaml", &light("then", ""));

@@ -1,4 +1,5 @@
-//! A coordinator in this process, with an authority of its own, and calls of any method by its path.
+//! Test harness for the security tests: an in-process coordinator with its own certificate authority (CA), and raw gRPC
+//! calls by method path.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,7 +22,7 @@ use tonic::{Code, Status, Streaming};
 
 pub const DAY: Duration = Duration::from_secs(86_400);
 
-/// A running coordinator.
+/// A running in-process coordinator.
 pub struct Gate {
     pub dir: tempfile::TempDir,
     pub authority: Authority,
@@ -29,7 +30,7 @@ pub struct Gate {
     coordinator: Coordinator,
 }
 
-/// Options of a coordinator in a folder.
+/// Returns the options of a coordinator that keeps its state in `dir`.
 pub fn options(dir: &Path, trust: Trust) -> CoordinatorOptions {
     let store = dir.join("store");
     std::fs::create_dir_all(&store).unwrap();
@@ -53,7 +54,7 @@ pub fn options(dir: &Path, trust: Trust) -> CoordinatorOptions {
     }
 }
 
-/// Certificate and key of a role in a folder, named as the role.
+/// Issues a certificate for `role`, and writes it to files in `dir` that are named after the role.
 pub fn files_of(authority: &Authority, dir: &Path, role: Role, life: Duration) -> TlsFiles {
     let hosts = vec!["127.0.0.1".to_owned(), "localhost".to_owned()];
     let hosts = if role == Role::Coordinator { hosts } else { Vec::new() };
@@ -67,12 +68,12 @@ pub fn files_of(authority: &Authority, dir: &Path, role: Role, life: Duration) -
 }
 
 impl Gate {
-    /// With TLS, certificates of nodes valid for a day.
+    /// Starts a coordinator with TLS that issues node certificates for one day.
     pub async fn tls() -> Self {
         Self::tls_with(DAY).await
     }
 
-    /// With TLS, certificates of nodes valid for so long.
+    /// Starts a coordinator with TLS that issues node certificates with the given lifetime.
     pub async fn tls_with(life: Duration) -> Self {
         let (dir, authority) = made();
         let files = files_of(&authority, dir.path(), Role::Coordinator, DAY);
@@ -81,7 +82,7 @@ impl Gate {
         Self::start(dir, authority, options).await
     }
 
-    /// Without TLS, and the secret.
+    /// Starts a coordinator without TLS, and also returns its secret.
     pub async fn secret() -> (Self, Secret) {
         let (dir, authority) = made();
         let secret = Secret::generate().unwrap();
@@ -94,7 +95,7 @@ impl Gate {
         Self { dir, authority, options, coordinator }
     }
 
-    /// The same coordinator again, from its log.
+    /// Restarts the coordinator from its Raft log.
     pub async fn restart(self) -> Self {
         self.coordinator.stop().await.unwrap();
         Self::start(self.dir, self.authority, self.options).await
@@ -108,19 +109,19 @@ impl Gate {
         self.coordinator.address.to_string()
     }
 
-    /// Files of a caller with this role.
+    /// Issues the TLS files of a caller with this role.
     pub fn files(&self, role: Role, life: Duration) -> TlsFiles {
         let dir = self.dir.path().join("callers");
         std::fs::create_dir_all(&dir).unwrap();
         files_of(&self.authority, &dir, role, life)
     }
 
-    /// The coordinator, for a caller with this role.
+    /// Returns the connection target for a caller with this role.
     pub fn target(&self, role: Role, life: Duration) -> Target {
         Target { address: self.address(), trust: Trust::Tls(self.files(role, life)) }
     }
 
-    /// Gives the coordinator another certificate while it runs.
+    /// Replaces the running coordinator's certificate with one for `host`.
     pub fn replace_certificate(&self, host: &str) {
         let order = Order { role: Role::Coordinator, name: "again".to_owned(), hosts: vec![host.to_owned()], life: DAY };
         let issued = self.authority.issue(&order).unwrap();
@@ -128,7 +129,7 @@ impl Gate {
         write_over(&self.dir.path().join("coordinator.pem"), 0o644, &issued.certificate).unwrap();
     }
 
-    /// Spoils the coordinator's certificate while it runs.
+    /// Overwrites the running coordinator's certificate with invalid content.
     pub fn break_certificate(&self) {
         write_over(&self.dir.path().join("coordinator.pem"), 0o644, "nothing").unwrap();
     }
@@ -144,14 +145,14 @@ pub fn unix_now() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64
 }
 
-/// Every method of every service: ours from the descriptors, and the health service.
+/// Returns the paths of all methods of Sheaf's services and of the health service.
 pub fn every_method() -> Vec<&'static str> {
     let methods: Vec<&str> = sheaf_proto::METHODS.iter().chain(HEALTH_METHODS).copied().collect();
     assert!(methods.len() > 10 && methods.contains(&"/sheaf.v1.WorkerService/JoinCluster"), "{methods:?}");
     methods
 }
 
-/// Calls a method with an empty message; what the answer begins with.
+/// Calls a method with an empty message, and returns the status code with which the response starts.
 pub async fn call(channel: &Channel, method: &'static str) -> Code {
     let mut client = tonic::client::Grpc::new(channel.clone());
     let calling = async {
@@ -162,10 +163,10 @@ pub async fn call(channel: &Channel, method: &'static str) -> Code {
         let path = PathAndQuery::from_static(method);
         client.server_streaming(tonic::Request::new(()), path, Empty).await.map_or_else(|s| s.code(), |_| Code::Ok)
     };
-    tokio::time::timeout(Duration::from_secs(30), calling).await.unwrap_or_else(|_| panic!("{method} does not answer"))
+    tokio::time::timeout(Duration::from_secs(30), calling).await.unwrap_or_else(|_| panic!("{method} timed out"))
 }
 
-/// Messages without content, which every method can read.
+/// A codec for empty messages, which are valid requests for every method.
 #[derive(Clone, Copy)]
 struct Empty;
 
@@ -198,12 +199,12 @@ impl Decoder for Empty {
     type Error = Status;
 
     fn decode(&mut self, _: &mut DecodeBuf<'_>) -> Result<Option<()>, Status> {
-        // Answers are never read: only how they begin counts.
+        // Ignore the response's content. Only its status matters.
         Ok(Some(()))
     }
 }
 
-/// Watches the coordinator's health: a stream that says something once and then nothing for long.
+/// Opens a health watch, which is a stream that sends one message and then stays idle.
 pub async fn watch_health(channel: &Channel) -> Streaming<()> {
     let mut client = tonic::client::Grpc::new(channel.clone());
     client.ready().await.map_err(|_| "the channel is closed").unwrap();
@@ -211,7 +212,7 @@ pub async fn watch_health(channel: &Channel) -> Streaming<()> {
     client.server_streaming(tonic::Request::new(()), path, Empty).await.unwrap().into_inner()
 }
 
-/// A wire to a server that can be cut without either side being told.
+/// A TCP proxy that can start dropping all traffic without notifying either side.
 pub struct Wire {
     address: std::net::SocketAddr,
     cut: watch::Sender<bool>,
@@ -220,7 +221,7 @@ pub struct Wire {
 }
 
 impl Wire {
-    /// A wire for one connection.
+    /// Starts a proxy to `server` for one connection.
     pub async fn to(server: String) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -241,19 +242,19 @@ impl Wire {
         self.address.to_string()
     }
 
-    /// From now on nothing arrives; the connections stay open.
+    /// Drops all traffic from now on, but keeps the connections open.
     pub fn cut(&self) {
         self.cut.send_replace(true);
     }
 
-    /// The server has closed its end.
+    /// Waits until the server has closed its end.
     pub async fn server_is_gone(&self) {
         self.gone.clone().wait_for(|gone| *gone).await.unwrap();
     }
 }
 
-/// Carries bytes until the cut, then swallows them, until there are no more. `to` stays open: closing it
-/// would tell the other side.
+/// Forwards bytes until `cut` is set, and then discards them until the end of the stream. `to` stays open, because
+/// closing it would notify the other side.
 async fn carry(mut from: OwnedReadHalf, to: &mut OwnedWriteHalf, cut: watch::Receiver<bool>) {
     let mut buffer = vec![0; 65_536];
     while let Ok(read) = from.read(&mut buffer).await {

@@ -1,5 +1,5 @@
-//! The same with real processes: a cluster as the documentation sets it up, what commands say to the wrong
-//! people, and that nothing secret is left in logs or state.
+//! Security with real processes: a TLS cluster set up as documented, the errors that unauthorized callers get, and the
+//! absence of secrets in logs and state.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -9,7 +9,7 @@ use sheaf_tests::cluster::Node;
 use sheaf_tests::process::wait_for;
 use sheaf_tests::{Outcome, Sheaf, write_parts};
 
-/// Commands to the cluster, by one who has a client's certificate.
+/// The TLS flags of the client `ada`.
 const ADA: [&str; 6] = ["--tls-ca", "ca.pem", "--tls-cert", "ada.pem", "--tls-key", "ada.key"];
 
 const JOB: &str = "version: 1
@@ -40,7 +40,7 @@ fn run(sheaf: &Sheaf, arguments: &[&str]) -> Outcome {
     sheaf_tests::process::finish(command)
 }
 
-/// Starts a part of the cluster whose log, of all levels, is `NAME.log`. It ends with the value.
+/// Starts a cluster process that logs at the trace level to `NAME.log`. It is killed on drop.
 fn start(sheaf: &Sheaf, name: &str, arguments: &[&str], environment: &[(&str, &str)]) -> Node {
     let mut command = sheaf.command(arguments);
     command.env("HOME", sheaf.folder()).env("XDG_CONFIG_HOME", sheaf.folder().join("config"));
@@ -48,7 +48,7 @@ fn start(sheaf: &Sheaf, name: &str, arguments: &[&str], environment: &[(&str, &s
     Node::start(name, command, &sheaf.folder().join(format!("{name}.log")))
 }
 
-/// The port that a coordinator listens on.
+/// Waits for the coordinator to start, and returns its port.
 fn port(sheaf: &Sheaf, coordinator: &mut Node) -> u16 {
     wait_for("the coordinator's address", || {
         assert!(coordinator.exited().is_none(), "the coordinator ended:\n{}", coordinator.tail(30));
@@ -57,7 +57,7 @@ fn port(sheaf: &Sheaf, coordinator: &mut Node) -> u16 {
     })
 }
 
-/// Files below a folder that hold these bytes.
+/// Collects the names of the files under `folder` that contain `needle`.
 fn holding(folder: &Path, needle: &[u8], found: &mut Vec<String>) {
     for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
         let path = entry.path();
@@ -69,7 +69,7 @@ fn holding(folder: &Path, needle: &[u8], found: &mut Vec<String>) {
     }
 }
 
-/// A coordinator that serves everywhere, behind TLS, and two workers that enrolled with tokens.
+/// A coordinator that listens on all interfaces with TLS, and two workers that enrolled with join tokens.
 pub struct Guarded {
     pub sheaf: Sheaf,
     pub tokens: Vec<String>,
@@ -79,12 +79,12 @@ pub struct Guarded {
 }
 
 impl Guarded {
-    /// As the documentation sets it up; both workers have joined.
+    /// Sets up the cluster as documented, and waits until both workers have joined.
     pub fn start() -> Self {
         Self::start_on(Ipv4Addr::LOCALHOST.into())
     }
 
-    /// The same, reached by another of this machine's addresses.
+    /// Starts the cluster with `host` as the address at which the coordinator is reached.
     pub fn start_on(host: IpAddr) -> Self {
         let sheaf = sheaf();
         run(&sheaf, &["pki", "init"]).succeeded();
@@ -115,7 +115,7 @@ impl Guarded {
         guarded
     }
 
-    /// Arguments of a worker that joins with the token in a file.
+    /// Returns the arguments of a worker that enrolls with the token in the file `token`.
     fn join(&self, number: usize, token: &str) -> Vec<String> {
         let (name, state) = (format!("w{number}"), format!("node-{number}"));
         let join = ["worker", "--join", &self.address, "--token-file", token, "--state", &state, "--name", &name];
@@ -123,22 +123,22 @@ impl Guarded {
         join.into_iter().chain(allowed).map(str::to_owned).collect()
     }
 
-    /// A command to the cluster by one who has a client's certificate.
+    /// Runs a command against the cluster with a client certificate.
     pub fn ask(&self, arguments: &[&str]) -> Outcome {
         self.ask_as(&ADA, arguments)
     }
 
-    /// A command to the cluster with another proof.
+    /// Runs a command against the cluster with the given credential flags.
     fn ask_as(&self, proof: &[&str], arguments: &[&str]) -> Outcome {
         run(&self.sheaf, &[arguments, proof, &["--addr", &self.address]].concat())
     }
 
-    /// What a part of the cluster has logged so far.
+    /// Returns the log of a cluster process so far.
     pub fn log(&self, name: &str) -> String {
         std::fs::read_to_string(self.sheaf.folder().join(format!("{name}.log"))).unwrap()
     }
 
-    /// Asks all to end, workers first, and waits for it.
+    /// Sends SIGTERM to each process, workers first, and waits for it to exit.
     pub fn end(self) -> Sheaf {
         for mut node in self.workers.into_iter().chain([self.coordinator]) {
             node.signal(rustix::process::Signal::TERM);
@@ -156,12 +156,12 @@ fn a_job_over_tls_with_enrolled_workers_gives_the_plain_model_and_leaves_no_secr
     let plain = run(&guarded.sheaf, &["run", "job.yaml", "--store", "plain", "-o", "json", "--quiet"]).succeeded();
     assert_eq!(trained.sha256(), plain.sha256());
 
-    // A token that was used does not let a third one in.
+    // A used token does not admit a third worker.
     let third = guarded.join(3, "token-1");
     let refused = run(&guarded.sheaf, &third.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(refused.code, 4, "{refused:?}");
     assert!(refused.stderr.contains("the join token has been used already"), "{refused:?}");
-    // Nor does a worker's certificate, or none, open the job service.
+    // The job service rejects a worker's certificate, and a caller without a certificate.
     let node = ["--tls-ca", "node-1/ca.pem", "--tls-cert", "node-1/node.pem", "--tls-key", "node-1/node.pem"];
     let wrong = guarded.ask_as(&node, &["jobs", "list"]);
     assert_eq!(wrong.code, 4, "{wrong:?}");
@@ -175,11 +175,11 @@ fn a_job_over_tls_with_enrolled_workers_gives_the_plain_model_and_leaves_no_secr
         let mut found = Vec::new();
         holding(folder, signature.as_bytes(), &mut found);
         found.sort();
-        assert_eq!(found.len(), 1, "a token stands where it should not: {found:?}");
+        assert_eq!(found.len(), 1, "a token leaked into another file: {found:?}");
         assert!(found[0].starts_with("token-"), "{found:?}");
         assert!(!refused.stderr.contains(signature));
     }
-    // Keys stand in their own files alone.
+    // Each key appears only in its own file.
     for key in ["pki/ca.key", "c1.key", "ada.key"] {
         let text = std::fs::read_to_string(folder.join(key)).unwrap();
         let mut found = Vec::new();
@@ -209,7 +209,7 @@ fn the_secret_of_a_loopback_cluster_is_in_no_log() {
     assert_eq!(wrong.code, 4, "{wrong:?}");
     assert!(wrong.stderr.contains("this cluster's secret is missing or wrong"), "{wrong:?}");
     let logs = ["coordinator", "worker"].map(|name| std::fs::read_to_string(sheaf.folder().join(format!("{name}.log"))).unwrap());
-    assert!(logs.iter().all(|log| log.contains("TRACE")), "the logs are to be of all levels");
+    assert!(logs.iter().all(|log| log.contains("TRACE")), "the logs must include the trace level");
     for text in logs.iter().chain([&watched.stderr, &watched.stdout, &wrong.stderr]) {
         let line = text.lines().find(|line| line.contains("canary"));
         assert_eq!(line, None);

@@ -1,4 +1,4 @@
-//! Queries over TLS: workers give rows to each other behind certificates, and to nobody who speaks plainly.
+//! Shuffles over TLS: workers serve shuffle data to each other with mutual TLS, and reject plaintext connections.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use super::processes::Guarded;
 
-/// How HTTP/2 begins.
+/// The HTTP/2 connection preface, followed by an empty settings frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// First byte of what TLS says to those who do not speak it.
+/// The first byte of a TLS alert record.
 const TLS_ALERT: u8 = 0x15;
 
-/// Rows meet rows of other files, so that both workers read what the other one wrote.
+/// Joins rows across files, so that each worker reads shuffle data from the other.
 const JOIN: &str = "SELECT a.id % 5 AS m, count(*) AS n FROM rows a JOIN rows b ON a.id = b.id + 1 GROUP BY 1 ORDER BY 1";
 
 #[test]
@@ -41,14 +41,14 @@ fn exchange(host: IpAddr) {
     guarded.end();
 }
 
-/// The port at which a worker serves rows.
+/// Finds the port of a worker's shuffle server in its log.
 fn rows_of(log: &str) -> u16 {
-    let line = log.lines().find(|line| line.contains("serving rows of queries")).expect("a worker says where it serves rows");
+    let line = log.lines().find(|line| line.contains("serving rows of queries")).expect("the worker logs the address of its shuffle server");
     let address = line.split("address=").nth(1).unwrap().split_whitespace().next().unwrap();
     address.parse::<SocketAddr>().unwrap().port()
 }
 
-/// A connection without TLS is told so, if anything.
+/// Checks that a plaintext connection is closed or gets a TLS alert.
 fn refuse_plain(address: SocketAddr) {
     let mut plain = TcpStream::connect(address).unwrap();
     plain.set_read_timeout(Some(Duration::from_secs(30))).unwrap();

@@ -1,4 +1,5 @@
-//! Questions to a coordinator with two workers, asked over the wire as `sheaf sql` asks: one connection for all.
+//! Cluster backend of the SQL logic tests. It sends queries to a coordinator over gRPC, as `sheaf sql` does, but reuses
+//! one connection.
 
 use std::path::Path;
 
@@ -14,23 +15,23 @@ use sheaf_tests::Cluster;
 use super::data::{Layout, write_tables};
 use super::{Engine, NOW_NS, VIEWS, params};
 
-/// How a cluster is asked; none of it may change an answer.
+/// A cluster configuration. None of its settings may change a result.
 #[derive(Debug, Clone, Copy)]
 pub struct Asking {
     pub name: &'static str,
-    /// Partitions of exchanges.
+    /// The number of shuffle partitions.
     pub partitions: u32,
     pub layout: Layout,
 }
 
-/// What a question gave.
+/// The result of a query.
 pub struct Answer {
     pub schema: SchemaRef,
     pub batches: Vec<RecordBatch>,
     pub warnings: Vec<String>,
 }
 
-/// A running cluster, and what all questions to it have in common.
+/// A connection to a running cluster, and the request fields that all of its queries share.
 pub struct Distributed {
     runtime: tokio::runtime::Runtime,
     client: QueryClient,
@@ -38,7 +39,7 @@ pub struct Distributed {
 }
 
 impl Distributed {
-    /// Writes the tables where the cluster may read them, and connects.
+    /// Writes the test tables to a directory that the cluster may read, and connects.
     pub fn new(cluster: &Cluster, asking: Asking) -> Self {
         let folder = cluster.folder().join("data").join(format!("{:?}", asking.layout));
         std::fs::create_dir(&folder).unwrap();
@@ -48,7 +49,7 @@ impl Distributed {
         Self::with(cluster, &tables, asking.partitions)
     }
 
-    /// Connects, for questions about these tables.
+    /// Connects to the cluster, for queries over `tables`.
     pub fn with(cluster: &Cluster, tables: &[Table], partitions: u32) -> Self {
         let params: std::collections::BTreeMap<_, _> = params().into_iter().collect();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -63,14 +64,14 @@ impl Distributed {
         Self { runtime, client, common }
     }
 
-    /// Other tables from now on.
+    /// Replaces the tables for later queries.
     pub fn see(&mut self, tables: &[Table]) {
         self.common.tables = serde_json::to_string(tables).unwrap();
     }
 
-    /// Asks, and keeps what the answer warns of.
+    /// Runs a query, and returns its rows and warnings.
     pub fn ask(&self, sql: &str) -> Result<Answer, String> {
-        // On a thread of its own, because the caller may stand in another runtime.
+        // Use a new thread, because the caller may be inside another runtime.
         std::thread::scope(|threads| threads.spawn(|| self.runtime.block_on(self.answer(sql))).join().unwrap())
     }
 
@@ -86,7 +87,7 @@ impl Distributed {
                     return match end.error {
                         Some(error) => Err(text_of(error)),
                         None => {
-                            let schema = decoder.schema().expect("an answer has columns");
+                            let schema = decoder.schema().expect("a result has a schema");
                             Ok(Answer { schema, batches, warnings: end.warnings })
                         }
                     };
@@ -94,11 +95,11 @@ impl Distributed {
                 Some(Part::Progress(_) | Part::Plan(_)) | None => {}
             }
         }
-        Err("the answer has no end".to_owned())
+        Err("the result stream ended without an end message".to_owned())
     }
 }
 
-/// A refusal as people read it.
+/// Formats an error as a user would see it.
 fn text_of(error: v1::JobError) -> String {
     let v1::JobError { path, message, hint } = error;
     JobError { hint: Some(hint).filter(|hint| !hint.is_empty()), ..JobError::at(path, message) }.to_string()

@@ -1,5 +1,5 @@
-//! The tables of the slt files: small, with ties, nulls, NaN and zeros of both signs, and the same rows however they are
-//! cut into files.
+//! Test tables for the SQL logic tests. They are small, and contain ties, nulls, NaN and signed zeros. Every file
+//! layout has the same rows.
 
 use std::fs::File;
 use std::path::Path;
@@ -9,21 +9,21 @@ use arrow::array::{ArrayRef, Date32Array, Float64Array, Int64Array, RecordBatch,
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 
-/// How rows are cut into files.
+/// The way in which a table is split into files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Layout {
-    /// One file a table.
+    /// One file per table.
     OneFile,
     /// Files of five rows, in order.
     ManyFiles,
-    /// Files of eleven rows, the last first, the rows of each backwards.
+    /// Files of eleven rows, with both the files and their rows in reverse order.
     Backwards,
 }
 
-/// Rows of `sales`.
+/// The number of rows of `sales`.
 const SALES: i64 = 60;
 
-/// Writes all tables; gives name and files of each.
+/// Writes all tables, and returns the name and the files of each.
 pub fn write_tables(folder: &Path, layout: Layout) -> Vec<(&'static str, Vec<String>)> {
     let tables = [("sales", sales()), ("shops", shops()), ("odd", odd()), ("wide", wide()), ("nothing", nothing())];
     tables.map(|(name, rows)| (name, write(folder, name, &rows, layout))).into()
@@ -57,7 +57,7 @@ fn shops() -> RecordBatch {
     ])
 }
 
-/// Floats that compare oddly, spread over groups and files.
+/// Returns special floats (NaN, infinities and signed zeros), spread over groups and files.
 fn odd() -> RecordBatch {
     let one = [f64::NAN, 1.0, -0.0, 0.0, f64::INFINITY, -2.5, f64::NEG_INFINITY];
     let value = |i: i64| match i % 4 {
@@ -73,7 +73,7 @@ fn odd() -> RecordBatch {
     ])
 }
 
-/// Many columns and many equal rows.
+/// Returns a table with several columns and many duplicate rows.
 fn wide() -> RecordBatch {
     let column = |c: i64| Arc::new(Int64Array::from_iter_values((0..30).map(|i| i / 2 * (c + 3) % 5))) as ArrayRef;
     table([

@@ -1,5 +1,5 @@
-//! Files as other people's programs write them: each script of `slt/files/` writes its own, or names some that are kept
-//! in `slt/files/kept/`, and says what a cluster must read.
+//! File format backend of the SQL logic tests. Each script in `slt/files/` defines files as other programs write them,
+//! and the results that a cluster must read from them.
 //!
 //! ```text
 //! statement ok
@@ -8,14 +8,16 @@
 //! Ann;1970\x0D
 //!
 //! query B
-//! SAID a warning of the last answer has these words
+//! SAID text that a warning of the previous query contains
 //! ----
 //! true
 //! ```
 //!
-//! `\xHH` is a byte; a text that ends with `\` has no newline there. The first part of the path names the table, so
-//! `lake/day=1/a.csv` is a file of `lake`. What stands after the path goes into the table, as in the job document.
-//! `KEPT people.parquet` is a table of a kept file or folder.
+//! `FILE` writes a file. `\xHH` is one byte, and a trailing `\` suppresses the final newline. The first path component
+//! names the table, so `lake/day=1/a.csv` belongs to `lake`. The JSON after the path holds table options, as in a job
+//! document.
+//!
+//! `KEPT people.parquet` defines a table from a fixture file or directory in `slt/files/kept/`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -30,12 +32,12 @@ use sheaf_tests::Cluster;
 use super::Engine;
 use super::cluster::Distributed;
 
-/// The scripts.
+/// The directory of the scripts.
 pub const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/slt/files");
 
-/// A cluster and the files of one script.
+/// A cluster backend with the files of one script.
 pub struct Reading {
-    /// Where files are written; the cluster may read it.
+    /// The directory for the script's files, which the cluster may read.
     folder: PathBuf,
     state: Mutex<State>,
 }
@@ -47,7 +49,7 @@ struct State {
 }
 
 impl Reading {
-    /// For the script of this name.
+    /// Creates the backend for the script with this name.
     pub fn new(cluster: &Cluster, name: &str) -> Self {
         let folder = cluster.folder().join("data").join(name);
         std::fs::create_dir(&folder).unwrap();
@@ -55,7 +57,7 @@ impl Reading {
         Self { folder, state: Mutex::new(state) }
     }
 
-    /// `PATH {options}`, and the text of the file.
+    /// Executes a `FILE` statement: `PATH {options}`, followed by the file's content.
     fn write(&self, statement: &str) {
         let (head, text) = statement.split_once('\n').unwrap_or((statement, "\\"));
         let (path, options) = head.split_once(' ').unwrap_or((head, "{}"));
@@ -65,7 +67,7 @@ impl Reading {
         self.add(path, options);
     }
 
-    /// `PATH {options}` of a kept file or folder.
+    /// Executes a `KEPT` statement: `PATH {options}` of a fixture file or directory.
     fn keep(&self, head: &str) {
         let (path, options) = head.split_once(' ').unwrap_or((head, "{}"));
         copy(&Path::new(FOLDER).join("kept").join(path), &self.folder.join(path));
@@ -96,7 +98,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The text as it stands in the file.
+/// Decodes the escapes in a `FILE` statement's content.
 fn bytes(text: &str) -> Vec<u8> {
     let text = text.strip_suffix('\\').map_or_else(|| format!("{text}\n"), str::to_owned);
     let mut parts = text.split("\\x");
@@ -108,7 +110,7 @@ fn bytes(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// One value.
+/// Returns a result with a single Boolean value.
 fn said(value: bool) -> (SchemaRef, Vec<RecordBatch>) {
     let column: ArrayRef = std::sync::Arc::new(BooleanArray::from(vec![value]));
     let batch = RecordBatch::try_from_iter([("said", column)]).unwrap();

@@ -1,5 +1,4 @@
-//! A worker that is asked to leave while it works on a query: it finishes its tasks, gets no new ones, and nothing is
-//! computed twice.
+//! Draining a worker during a query: it finishes its tasks and gets no new ones, and no task runs twice.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,11 +9,11 @@ use serde_json::Value;
 use sheaf_tests::process::collect;
 use sheaf_tests::{Cluster, Setup, write_parts};
 
-/// Tasks that take their time, in two exchanges.
+/// A query with slow tasks and two shuffles.
 const SLOW: &str = "SELECT a.city, count(*) AS n, sum(levenshtein(repeat(a.city, 6), repeat(b.part, 6))) AS d \
      FROM t a JOIN t b ON a.id % 50 = b.id % 50 GROUP BY a.city ORDER BY a.city";
 
-/// Tasks of queries that a worker has started and done, each with the query's name.
+/// The numbers of query tasks that were started and finished, and the IDs of their queries.
 #[derive(Debug, Default)]
 struct Tasks {
     queries: BTreeSet<String>,
@@ -23,7 +22,7 @@ struct Tasks {
 }
 
 impl Tasks {
-    /// What a worker's log tells after its first so many lines.
+    /// Counts the tasks in a worker's log, skipping the first `skip` lines.
     fn of(cluster: &Cluster, worker: usize, skip: usize) -> Self {
         let mut tasks = Self::default();
         for line in log(cluster, worker).lines().skip(skip) {
@@ -38,7 +37,7 @@ impl Tasks {
         tasks
     }
 
-    /// Those of both workers.
+    /// Counts the tasks of both workers.
     fn of_both(cluster: &Cluster, skip: [usize; 2]) -> Self {
         let [one, other] = [1, 2].map(|worker| Self::of(cluster, worker, skip[worker - 1]));
         Self {
@@ -64,7 +63,7 @@ fn cluster() -> Cluster {
     cluster
 }
 
-/// Waits until worker 1 works on a task, asks it to leave, and waits for its end.
+/// Waits until worker 1 is running a task, drains it, and waits for it to exit.
 fn leave_within_a_task(cluster: &mut Cluster, skip: [usize; 2]) {
     cluster.until("worker 1 to work on a task", |cluster| {
         let tasks = Tasks::of(cluster, 1, skip[0]);
@@ -90,12 +89,12 @@ fn a_worker_that_leaves_finishes_its_tasks_of_a_question_and_keeps_its_rows_unti
     leave_within_a_task(&mut cluster, before);
     assert_eq!(collect(child, began).succeeded().stdout, expected);
     let tasks = Tasks::of_both(&cluster, before);
-    assert_eq!(tasks.queries.len(), 1, "the question started over: {tasks:?}\n{}", cluster.logs());
+    assert_eq!(tasks.queries.len(), 1, "the query started over: {tasks:?}\n{}", cluster.logs());
     assert_eq!((tasks.started, tasks.done), (usual.started, usual.done), "tasks were run twice\n{}", cluster.logs());
     cluster.finish();
 }
 
-/// What a job's query exchanges is copied, so that the worker may go as soon as its own tasks are done.
+/// The shuffle data of a job is copied to the store, so the worker can exit as soon as its own tasks are done.
 #[test]
 fn a_worker_that_leaves_finishes_its_tasks_of_a_job() {
     let mut cluster = cluster();

@@ -1,4 +1,4 @@
-//! What runs in SQL can be seen in `jobs`, `top` and `/metrics`, and a question can be cancelled by somebody else.
+//! Query visibility: running queries appear in `jobs`, `top` and `/metrics`, and another user can cancel them.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -12,7 +12,7 @@ use sheaf_tests::{Cluster, Setup, write_parts};
 
 use super::exits;
 
-/// Billions of rows: it runs until it is cancelled.
+/// A query over billions of rows, which runs until it is canceled.
 const ENDLESS: &str = "SELECT a.id, max(a.label) AS label, max(a.amount + b.amount * c.amount) AS x \
      FROM t a JOIN t b ON a.label = b.label JOIN t c ON b.label = c.label GROUP BY a.id";
 
@@ -79,7 +79,7 @@ fn stages_are_known_afterwards(cluster: &mut Cluster) {
         assert!(last["rows"] == rows && last["state"] == "done" && last["task_rows"]["max"].as_u64() > Some(0), "{last}");
     }
     wait_text(cluster, &["jobs", "logs", &job.id], &["query stage 1 done", "write shards", "min/median/max"]);
-    // One task does a small query without joins.
+    // A small query without joins runs as one task.
     write_job(cluster, "SELECT id, label, max(id % 7) AS x FROM t WHERE id < 500 GROUP BY id, label");
     let job = cluster.submit("job.yaml", &[]);
     cluster.wait_model(&job);
@@ -96,12 +96,12 @@ fn answer(cluster: &Cluster, arguments: &[&str]) -> Value {
     cluster.run(&[arguments, &["-o", "json"]].concat()).succeeded().json()
 }
 
-/// Waits until a command says all the parts.
+/// Waits until a command's output contains all of `parts`.
 fn wait_text(cluster: &mut Cluster, arguments: &[&str], parts: &[&str]) {
-    let text = cluster.until(&format!("{arguments:?} to say {parts:?}"), |cluster| {
+    let text = cluster.until(&format!("{arguments:?} to print {parts:?}"), |cluster| {
         Some(cluster.run(arguments).succeeded().stdout).filter(|text| parts.iter().all(|part| text.contains(part)))
     });
-    // Shown if something later fails.
+    // The test harness shows this output if a later check fails.
     println!("{text}");
 }
 

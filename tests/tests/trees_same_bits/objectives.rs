@@ -1,6 +1,7 @@
-//! The promise for every objective of boosted trees and every other learner of trees: one model for 1, 2, 3 and 5 workers,
-//! and the same one where every partial is asked twice, caches are dropped, a worker is killed, another joins and the
-//! coordinator is killed, each in the middle of training. All learners train side by side.
+//! Reproducibility of every boosting objective and every other tree learner.
+//!
+//! Each must give the same model on 1, 2, 3 and 5 workers. It must also do so in paranoid mode when, during training, a
+//! worker is killed, another joins, and the coordinator is killed. All learners train concurrently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -16,7 +17,8 @@ use sheaf_tests::write_parts;
 
 const ROWS: usize = 3000;
 
-/// Targets in SQL: any number, counts, amounts of which many are 0, amounts above 0, two classes, four classes, grades.
+/// The targets, as SQL expressions: any real number, counts, amounts with many zeros, positive amounts, two classes,
+/// four classes, relevance grades and binary relevance.
 const PRICE: &str = "price";
 const COUNT: &str = "CASE WHEN price < 1 THEN 0 ELSE CAST(price AS BIGINT) END";
 const CLAIM: &str = "CASE WHEN price < 2 THEN 0 ELSE price END";
@@ -26,7 +28,7 @@ const TIER: &str = "CASE WHEN price < 1 THEN 'low' WHEN price < 2.5 THEN 'mid' W
 const GRADE: &str = "CASE WHEN price < 1 THEN 0 WHEN price < 3 THEN 1 WHEN price < 5 THEN 2 ELSE 3 END";
 const RELEVANT: &str = "CASE WHEN price < 4 THEN 0 ELSE 1 END";
 
-/// What is boosted: the objective, its target, what it takes besides.
+/// The boosting cases: the objective, its target, and further parameters.
 #[rustfmt::skip]
 const BOOSTED: &[(&str, &str, &str)] = &[
     ("squared_error", PRICE, "subsample: 0.7"),
@@ -42,7 +44,7 @@ const BOOSTED: &[(&str, &str, &str)] = &[
     ("map", RELEVANT, "subsample: 0.8"),
 ];
 
-/// Other learners, under the names of their models.
+/// The other tree learners: the model name, the target, and the `train` section.
 #[rustfmt::skip]
 const OTHERS: &[(&str, &str, &str)] = &[
     ("dart", PRICE, "algorithm: gradient_boosting, objective: squared_error, boosting: dart, drop_rate: 0.3, skip_drop: 0.2, trees: 6, max_leaves: 8"),
@@ -50,7 +52,8 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("extra_trees", TIER, "algorithm: extra_trees, task: multiclass, trees: 200, max_depth: 12, min_samples_leaf: 5"),
 ];
 
-/// Those that take fewer steps. A step draws the rows of as many isolation trees as could have so many samples.
+/// The learners that finish in few steps. One isolation forest step samples the rows for a number of trees that depends
+/// on `max_samples`.
 #[rustfmt::skip]
 const BRIEF: &[(&str, &str, &str)] = &[
     ("decision_tree", PRICE, "algorithm: decision_tree, task: regression"),
@@ -70,8 +73,8 @@ impl Learner {
         Self::new(at, (objective, target, &train))
     }
 
-    /// Shards of two neighbours have as many rows: if they learn the same target they share what workers keep. What others
-    /// share is hardly ever dropped, so that most have their own.
+    /// Creates the job at position `at`. Each pair of adjacent jobs has the same shard size, so they share cached
+    /// shards if they have the same target. Shared shards are rarely evicted, so most jobs are given their own.
     fn new(at: usize, (name, target, train): (&'static str, &str, &str)) -> Self {
         let shard_rows = 60 + at / 2;
         let (column, role) = match target {
@@ -101,14 +104,14 @@ publish: {{model: {name}}}
     }
 }
 
-/// Learners of thirty steps and more.
+/// Returns the learners that take at least thirty steps.
 fn lasting() -> Vec<Learner> {
     let boosted = BOOSTED.iter().enumerate().map(|(at, learner)| Learner::boosted(at, *learner));
     let others = OTHERS.iter().zip(BOOSTED.len()..).map(|(learner, at)| Learner::new(at, *learner));
     boosted.chain(others).collect()
 }
 
-/// The others.
+/// Returns the learners that take fewer steps.
 fn brief() -> Vec<Learner> {
     BRIEF.iter().zip(BOOSTED.len() + OTHERS.len()..).map(|(learner, at)| Learner::new(at, *learner)).collect()
 }
@@ -117,7 +120,7 @@ fn all() -> Vec<Learner> {
     lasting().into_iter().chain(brief()).collect()
 }
 
-/// A cluster that runs all jobs side by side, with the data and the job files.
+/// Starts a cluster that runs all jobs concurrently, and writes the data and the job files.
 fn cluster(setup: Setup) -> Cluster {
     let cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_sheaf-under-test")), setup.coordinator(&["--running-jobs", "20"]));
     write_parts(&cluster.folder().join("data"), 11, ROWS);
@@ -131,7 +134,7 @@ fn submit(cluster: &Cluster, learner: &Learner) -> Job {
     cluster.submit(&learner.file(), &["--quiet"])
 }
 
-/// The models of so many workers to which nothing happens.
+/// Trains every learner on `workers` workers without faults, and returns the model hashes.
 fn models(workers: usize) -> BTreeMap<&'static str, String> {
     let mut cluster = cluster(Setup::workers(workers).equal());
     let jobs: Vec<_> = all().into_iter().map(|learner| (learner.name, submit(&cluster, &learner))).collect();
@@ -147,7 +150,7 @@ fn models(workers: usize) -> BTreeMap<&'static str, String> {
     models
 }
 
-/// The models of one worker.
+/// The model hashes from a single worker.
 static ALONE: LazyLock<BTreeMap<&'static str, String>> = LazyLock::new(|| models(1));
 
 #[test]
@@ -169,7 +172,7 @@ fn no_objective_is_left_out() {
     assert_eq!(tried, all);
 }
 
-/// A job in which training must go on across some moments.
+/// A job whose training must be in progress at each of the recorded events.
 struct Watched {
     name: &'static str,
     job: Job,
@@ -181,26 +184,27 @@ impl Watched {
         Self { name: learner.name, job: submit(cluster, learner), moments: Vec::new() }
     }
 
-    /// When steps of training were done, also those that were done again.
+    /// Returns the completion times of all training steps, including repeated ones.
     fn steps(&self) -> Vec<u64> {
         let lines =
             self.job.lines().into_iter().filter(|line| line.phase == "train" && matches!(line.level.as_str(), "trace" | "debug"));
         lines.map(|line| line.time_ms).collect()
     }
 
-    /// Whether a step was done since the last moment.
+    /// Returns whether a step has completed since the last event.
     ///
     /// # Panics
-    /// If training has ended before it: such a learner needs more steps.
+    /// Panics if training ended before that event, which means that the learner needs more steps.
     #[track_caller]
     fn goes_on(&self) -> bool {
         let since = self.moments.last().map_or(0, |(_, moment)| *moment);
         let goes_on = self.steps().iter().any(|time| *time > since);
         let has_ended = self.job.lines().iter().any(|line| line.phase == "evaluate");
-        assert!(goes_on || !has_ended, "{} has only {} steps: they were over too early", self.name, self.steps().len());
+        assert!(goes_on || !has_ended, "{} has only {} steps, and finished too early", self.name, self.steps().len());
         goes_on
     }
 
+    /// Checks that every event happened between two training steps.
     #[track_caller]
     fn assert_hit(&self) {
         let steps = self.steps();
@@ -212,10 +216,10 @@ impl Watched {
     }
 }
 
-/// Something has just happened to all jobs.
+/// Records an event at the current time for all jobs.
 fn mark(jobs: &mut [Watched], what: &'static str) {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    // The clock of this machine is the leader's.
+    // The coordinator runs on this machine, so its timestamps use the same clock.
     let now = since.unwrap().as_millis() as u64;
     jobs.iter_mut().for_each(|watched| watched.moments.push((what, now)));
 }
@@ -230,7 +234,8 @@ fn wait_for_all(cluster: &mut Cluster, jobs: &[Watched]) {
 fn every_objective_through_a_kill_a_join_and_a_new_coordinator() {
     let mut cluster = cluster(Setup::workers(0).slow().coordinator(&["--checkpoint-every", "200ms"]));
     cluster.announce(&[" lost", "disconnected", "not in the cluster", "gave", "shard failed", "is tried again"]);
-    // No worker yet: all of them begin together. Those of few steps come when all others are in training.
+    // Submit before any worker starts, so that all jobs begin together. The short jobs follow once all others are
+    // training.
     let mut jobs: Vec<Watched> = lasting().iter().map(|learner| Watched::new(&cluster, learner)).collect();
     (1..=2).for_each(|worker| cluster.start_worker(worker));
     wait_for_all(&mut cluster, &jobs);
@@ -238,7 +243,7 @@ fn every_objective_through_a_kill_a_join_and_a_new_coordinator() {
     wait_for_all(&mut cluster, &jobs);
     let killed = cluster.kill_worker(1);
     mark(&mut jobs, "the kill");
-    // Nobody gets ahead while the joiner starts.
+    // Suspend worker 2, so that no job advances while the new worker starts.
     cluster.stop_worker(2);
     cluster.start_worker(3);
     let joiner = cluster.wait_joined(3);
@@ -246,7 +251,7 @@ fn every_objective_through_a_kill_a_join_and_a_new_coordinator() {
     cluster.resume_worker(2);
     wait_for_all(&mut cluster, &jobs);
     cluster.kill_coordinator();
-    mark(&mut jobs, "the coordinator's end");
+    mark(&mut jobs, "the coordinator's crash");
     cluster.start_coordinator();
     let (mut owed, mut taken_over) = (0, 0);
     for watched in &jobs {
@@ -256,9 +261,10 @@ fn every_objective_through_a_kill_a_join_and_a_new_coordinator() {
         let joined = of_kind(&cluster.log(), &watched.job.id, "joining");
         taken_over += usize::from(joined.iter().any(|incident| incident.worker == Some(joiner) && incident.hit_training()));
     }
-    // The kill lay between two steps of every job; of how many it owed shards just then is chance: from 8 to 15 of 16 were seen.
-    assert!(owed > 0, "the killed worker owed shards of no job");
+    // The kill happened during the training of every job. The number of jobs with shards assigned to the worker at that
+    // moment is random; 8 to 15 of 16 have been observed.
+    assert!(owed > 0, "the killed worker had no assigned shards in any job");
     assert!(taken_over > jobs.len() / 2, "the joiner read shards of {taken_over} jobs only");
-    println!("the killed worker owed shards of {owed} of {} jobs, the joiner read some of {taken_over}", jobs.len());
+    println!("the killed worker had shards of {owed} of {} jobs, and the new worker read shards of {taken_over}", jobs.len());
     cluster.finish();
 }

@@ -1,5 +1,5 @@
-//! The promise for rankings: rows of a query are brought together by the workers, and the model is the same for any number
-//! of them, with a worker killed, one that joins, and a coordinator killed.
+//! Reproducibility of learning to rank. The workers group the rows of each query, and the model must not depend on
+//! their number, on a killed or joining worker, or on a killed coordinator.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +18,7 @@ const MAP: &str = "{algorithm: gradient_boosting, objective: map, trees: 8, max_
 const GRADE: &str = "CASE WHEN price < 1 THEN 0 WHEN price < 3 THEN 1 WHEN price < 5 THEN 2 ELSE 3 END";
 const RELEVANT: &str = "CASE WHEN price < 4 THEN 0 ELSE 1 END";
 
-/// Three hundred queries, their rows spread over all files; `more` is one more column.
+/// Returns a job with 300 queries whose rows are spread over all files. `more` adds a column.
 fn job(name: &str, grade: &str, more: &str, train: &str) -> String {
     format!(
         "version: 1
@@ -36,6 +36,7 @@ publish: {{model: {name}}}
     )
 }
 
+/// Checks that a job gives the same model and metrics on 1, 2, 3 and 5 workers, and returns its test NDCG.
 fn ranked(name: &str, grade: &str, more: &str, train: &str) -> f64 {
     let sheaf = Sheaf::new(env!("CARGO_BIN_EXE_sheaf-under-test"));
     write_parts(&sheaf.folder().join("data"), 11, ROWS);
@@ -60,15 +61,15 @@ fn ranked(name: &str, grade: &str, more: &str, train: &str) -> f64 {
 #[ignore = "full tier"]
 fn grades_for_any_number_of_workers() {
     let ndcg = ranked("grades", GRADE, "", LAMBDARANK);
-    assert!(ndcg > 0.7, "something was learnt: {ndcg}");
+    assert!(ndcg > 0.7, "the NDCG is too low: {ndcg}");
 }
 
-/// A window makes the query general: the query engine writes the shards.
+/// A window function makes the query more than row-wise, so a distributed query writes the shards.
 #[test]
 fn average_precision_after_a_query_for_any_number_of_workers() {
     let window = ", avg(amount) OVER (PARTITION BY id % 300) AS usual";
     let ndcg = ranked("precision", RELEVANT, window, MAP);
-    assert!(ndcg > 0.5, "something was learnt: {ndcg}");
+    assert!(ndcg > 0.5, "the NDCG is too low: {ndcg}");
 }
 
 fn prepared(folder: &Path) {

@@ -56,7 +56,8 @@ impl HeldPartials {
 
     /// Keeps a partial, unless its step is over.
     pub(crate) fn insert(&self, step: u64, partial: SplitPartial, cache: &ShardCache) {
-        // This is not a grant for work under way. Other work would wait for that, and the step may need such work to end.
+        // Reserve cached memory, not working memory. Other operations would wait for working memory to be released, and
+        // the step may depend on them to finish.
         let grant = cache.make_room(partial.pieces.iter().flatten().map(|piece| piece.len() as u64).sum());
         let mut held = lock(&self.latest);
         if held.step == step {

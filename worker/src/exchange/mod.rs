@@ -27,7 +27,7 @@ use self::peers::PeerDirectory;
 use self::relay::RelayCache;
 use crate::control_client::Client;
 
-/// The exchange state of one membership in the cluster. Worker numbers and step numbers mean nothing after it has ended.
+/// The exchange state of one session. Worker numbers and step numbers are only valid within that session.
 pub(crate) struct WorkerExchange {
     /// This worker's number.
     worker: u64,
@@ -54,7 +54,7 @@ impl WorkerExchange {
 pub struct ExchangeEndpoint(Arc<Mutex<Weak<WorkerExchange>>>);
 
 impl ExchangeEndpoint {
-    /// Creates the state of a new membership and serves it from now on.
+    /// Creates the state of a new session and serves it from now on.
     pub(crate) fn begin(&self, worker: u64, client: Client, trust: Trust) -> Arc<WorkerExchange> {
         let (peers, relay, stages) = (PeerDirectory::new(trust), RelayCache::default(), Mutex::default());
         let exchange = Arc::new(WorkerExchange { worker, client, peers, relay, stages });

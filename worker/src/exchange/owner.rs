@@ -96,7 +96,7 @@ impl WorkerExchange {
         let (chapters, shard_cache, partition, last_step) =
             (steps.lock_chapters().await, bench.cache.clone(), order.partition, order.step);
         let reduce = move || {
-            let exchanger = steps.program().exchanger().ok_or_else(|| Fault::internal("the program has no reduce-scatter"))?;
+            let exchanger = steps.program().exchanger().ok_or_else(|| Fault::internal("the algorithm does not support reduce-scatter"))?;
             let mut cache = steps.owner_caches.take(partition);
             let result = exchanger.reduce_partition(&request, chapters.chapters(), total, &mut cache)?;
             let _grant = shard_cache.make_room(cache.bytes() as u64);
@@ -163,5 +163,5 @@ async fn run_on_pool<T: Send + 'static>(
         // Nobody waits for the result if the step has ended meanwhile.
         let _ = send.send(result.unwrap_or_else(|_| Err(retryable("the reduction panicked; see the worker's log"))));
     });
-    done.await.map_err(|_| retryable("the compute pool is gone"))?
+    done.await.map_err(|_| retryable("the compute thread pool has shut down"))?
 }

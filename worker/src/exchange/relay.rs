@@ -1,8 +1,9 @@
-//! Large broadcasts: step messages, chapters and work documents.
+//! Peer-to-peer relay of large broadcasts: step inputs, broadcast variables and stage specifications.
 //!
-//! Every worker fetches a given piece from the same relay, a worker that is chosen by the value's key and the piece's position.
-//! The relay reads the piece from the coordinator once and caches it. The coordinator therefore sends each value about once, and
-//! each worker sends and receives about its size. When a relay fails, the piece comes from the coordinator.
+//! Every worker fetches a given piece from the same relay, a worker that is chosen by the value's key and the piece's
+//! position. The relay reads the piece from the coordinator once and caches it. The coordinator therefore sends each
+//! value about once, and each worker sends and receives about its size. When a relay fails, the piece comes from the
+//! coordinator.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -55,7 +56,8 @@ impl RelayCache {
 }
 
 impl WorkerExchange {
-    /// Fetches a value that many workers need. Without relays it comes from the coordinator, in pieces of `most` bytes.
+    /// Fetches a value that many workers need. Without relays it comes from the coordinator, in pieces of `piece_bytes`
+    /// bytes.
     pub(crate) async fn fetch_broadcast(&self, key: &str, most: usize) -> Result<Bytes, Status> {
         let relays = self.peers.list();
         if relays.len() < 2 {
@@ -89,7 +91,7 @@ impl WorkerExchange {
                 let request = v1::RelayPieceRequest { key: key.to_owned(), offset };
                 self.peers.connect(relay).await?.relay_piece(request).await
             });
-            match relayed.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("it did not answer in time"))) {
+            match relayed.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out"))) {
                 Ok(response) => return Ok(response.into_inner().piece),
                 // The value is gone because its step has ended, which is not the relay's fault.
                 Err(status) if status.code() == Code::NotFound => return Err(status),

@@ -70,7 +70,7 @@ async fn serve_stream(name: &str, client: &mut Client, bench: &Bench) -> Result<
 }
 
 async fn run_task(stores: &Stores, v1::SchemaTask { id, kind, task }: v1::SchemaTask) -> v1::SchemaTaskResult {
-    // The coordinator waits for an answer, so a panic in a decoder must become one.
+    // The coordinator waits for a result, so a panic in a decoder must be reported as an error.
     let output = match AssertUnwindSafe(execute(stores, &kind, &task)).catch_unwind().await {
         Ok(Ok(output)) if output.len() > MAX_OUTPUT_BYTES => {
             Err(DataError::internal(&kind, format!("the summary of {} bytes does not fit into a message", output.len())))

@@ -61,7 +61,8 @@ struct StepCounts {
 }
 
 /// Trains a model and checks it against a run without a budget. `before_step` gets the number of the step and the spill
-/// folder, and returns the shards that are assigned to this worker. The state of the others is kept outside the budget.
+/// directory, and returns the shards that are assigned to this worker. The state of the others is kept outside the
+/// budget.
 fn train(budget: usize, mut before_step: impl FnMut(usize, &Path) -> Range<usize>) -> Vec<StepCounts> {
     let (shards, program, folder) = (create_shards(), create_program(), tempfile::tempdir().unwrap());
     let (cache, metrics) = (ShardCache::new(MemoryBudget::new(budget as u64), folder.path()), Metrics::new());

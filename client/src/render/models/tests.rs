@@ -1,4 +1,4 @@
-//! Exact texts of lists and cards.
+//! Golden tests for the model list and the model card.
 
 use serde_json::json;
 
@@ -52,7 +52,7 @@ fn only_the_largest_coefficients_are_shown() {
     let many: serde_json::Map<String, Value> = (0..1_030).map(|i| (format!("merchant={i}"), json!(f64::from(i)))).collect();
     let card = render_card(&json!({"name": "m", "version": 1, "coefficients": many}), &Look::plain(80));
     assert!(card.contains("merchant=1029") && !card.contains("merchant=1004\n"), "{card}");
-    assert!(card.ends_with("  and 1,005 smaller ones: -o json shows all\n"), "{card}");
+    assert!(card.ends_with("  and 1,005 smaller; use -o json to see all\n"), "{card}");
 }
 
 #[test]
@@ -62,5 +62,5 @@ fn lists() {
     let models = [older, manifest()];
     check(&models_table(&models, &Look::terminal(120)), include_str!("texts/list_120.txt"), 120);
     check(&models_table(&models, &Look::plain(60)), include_str!("texts/list_60.txt"), 60);
-    assert_eq!(models_table(&[], &Look::plain(80)), "no models: `sheaf run` of a job file with a `publish` section makes one\n");
+    assert_eq!(models_table(&[], &Look::plain(80)), "no models; to publish one, use `sheaf run` on a job file with a `publish` section\n");
 }

@@ -1,16 +1,16 @@
-//! For tests: progress as lines that can be read again.
+//! Test helper that captures progress output in memory.
 
 use std::io::{Result, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::Progress;
 
-/// What was written so far; clones share it.
+/// A buffer of captured progress output. Clones share the buffer.
 #[derive(Clone, Default)]
 pub struct Caught(Arc<Mutex<Vec<u8>>>);
 
 impl Caught {
-    /// All of it as text.
+    /// Returns everything that was written so far.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.0.lock().unwrap_or_else(PoisonError::into_inner)).into_owned()
     }
@@ -27,7 +27,7 @@ impl Write for Caught {
     }
 }
 
-/// Progress as lines, and where they are kept.
+/// Returns a reporter that writes plain lines, and the buffer that receives them.
 pub fn caught() -> (Progress, Caught) {
     let caught = Caught::default();
     (Progress::lines(Box::new(caught.clone())), caught)

@@ -1,26 +1,29 @@
-//! Progress as objects, one a line: `{"phase": "train", "state": "running", "seconds": 1.2, "done": 3, "total": 31, "unit":
-//! "shards", "rows": 800000, "workers": 2, "step": 12, "loss": 0.01}`, what is not known left out; or `{"note": "…"}`.
+//! Progress events in JSON Lines format.
+//!
+//! A phase event looks like `{"phase": "train", "state": "running", "seconds": 1.2, "done": 3, "total": 31, "unit":
+//! "shards", "rows": 800000, "workers": 2, "step": 12, "loss": 0.01}`. Unknown fields are omitted. A message is written
+//! as `{"note": "..."}`.
 
 use serde_json::{Map, Value, json};
 
 use super::{Inner, State};
 
-/// A phase that goes on.
+/// Returns the event for a running phase.
 pub(super) fn running(phase: &Inner, state: &State) -> String {
     object(phase, state, "running")
 }
 
-/// A phase that is over.
+/// Returns the event for a finished phase.
 pub(super) fn finished(phase: &Inner, state: &State) -> String {
     object(phase, state, "finished")
 }
 
-/// A phase that did not get to its end.
+/// Returns the event for a phase that stopped before it finished.
 pub(super) fn broken_off(phase: &Inner, state: &State) -> String {
     object(phase, state, "broken_off")
 }
 
-/// A line of text.
+/// Returns the event for a message.
 pub(super) fn note(text: &str) -> String {
     json!({"note": text}).to_string()
 }

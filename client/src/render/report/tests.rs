@@ -1,4 +1,4 @@
-//! Exact texts of results at several widths.
+//! Golden tests for job results at several terminal widths.
 
 use serde_json::{Value, json};
 
@@ -35,7 +35,7 @@ fn result() -> Value {
     })
 }
 
-/// Compares with a file beside this one, so that the text can be read as it will be seen.
+/// Asserts that `text` equals the golden text and that every line, except suggested commands, fits in `width`.
 fn check(text: &str, expected: &str, width: usize) {
     assert_eq!(text, expected, "\n{text}");
     for line in text.lines().filter(|line| !line.starts_with("  sheaf ")) {

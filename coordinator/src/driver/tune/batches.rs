@@ -1,5 +1,7 @@
-//! The trials of a round as batches: those that differ in penalties alone are one, on one fold. Batches run side by side; features are
-//! fitted once for all that have the same steps and the same fold.
+//! Trial batching for hyperparameter search.
+//!
+//! Trials that differ only in their regularization penalties form one batch per fold, and are trained in shared passes.
+//! Batches run concurrently. Features are fitted once for all batches with the same learner, feature steps and fold.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,13 +28,14 @@ use crate::driver::held_out::{HeldOut, Tested};
 use crate::driver::lane::{AT_ONCE, Lane};
 use crate::driver::measuring::Rows;
 
-/// Trials of a batch at most.
+/// The maximum number of trials in a batch.
 const TOGETHER: usize = 32;
-/// A search has more stages than a phase has numbers: its own begin above those of all phases, so many for each lane.
+/// The first stage number of a search. A search needs more numbers than a phase has, so it uses a range above those of
+/// all phases.
 const FIRST_STAGE: u32 = 1 << 30;
 const STAGES_PER_LANE: u32 = 1 << 12;
 
-/// What all trials are tried on.
+/// The inputs shared by all trials.
 pub struct Bench<'a> {
     pub driver: &'a Driver,
     pub job: &'a Job,
@@ -41,23 +44,24 @@ pub struct Bench<'a> {
     pub metrics: Vec<String>,
 }
 
-/// A trial on a fold: what it came to or why it failed, and its share of the batch's seconds.
+/// The result or error of a trial on one fold, and its share of the batch's duration in seconds.
 pub type Outcome = (Result<Tested, String>, f64);
 
-/// Features that whoever needs them first fits, in a lane of their own.
+/// A feature pipeline that is fitted, in its own lane, by the first batch that needs it.
 struct Features {
     lane: u32,
     fitted: OnceCell<Result<Pipeline, Fault>>,
 }
 
-/// Trials that train in the same passes.
+/// Trials that can be trained in the same passes.
 struct Family {
-    /// Of the first.
+    /// The job of the first trial.
     job: Job,
     trials: Vec<usize>,
     learners: Vec<Train>,
 }
 
+/// One family of trials on one fold.
 struct Batch<'a> {
     lane: u32,
     fold: u32,
@@ -72,7 +76,7 @@ struct Done {
     account: Account,
 }
 
-/// What lasts from round to round.
+/// Runs the batches of a search, and holds the state that persists across rounds.
 #[derive(Default)]
 pub struct Batches {
     lanes: u32,
@@ -81,7 +85,7 @@ pub struct Batches {
 }
 
 impl Batches {
-    /// Runs a round; `take` hears of every trial on every fold, the folds of each in their order.
+    /// Runs one round. Calls `on_result` for every trial and fold, with the folds of each trial in order.
     pub async fn run(
         &mut self,
         bench: &Bench<'_>,
@@ -119,15 +123,19 @@ impl Batches {
 
     fn batch<'a>(&mut self, family: &'a Family, fold: u32) -> Batch<'a> {
         let lane = self.lanes;
+        // Reserve two lanes: one for training, and one for fitting the features.
         self.lanes += 2;
         let fresh = || Arc::new(Features { lane: lane + 1, fitted: OnceCell::new() });
-        // A learner that takes text as it is has other features than one that does not.
+        // The key includes the algorithm, because a learner that accepts raw strings gets different features.
         let steps = json!([family.learners[0].algorithm, family.job.features]).to_string();
         Batch { lane, fold, family, features: Arc::clone(self.features.entry((steps, fold)).or_insert_with(fresh)) }
     }
 }
 
-/// The loss that a trial must reach to beat the `best` value so far, where it may give up: there are no folds or rungs to stop it at.
+/// Returns the loss that a trial must reach to beat the `best` metric value so far, if the trial can be pruned during
+/// training.
+///
+/// This applies only without folds or successive halving, which provide their own pruning points.
 pub fn bar(job: &Job, train: &Train, best: f64) -> Option<f64> {
     let tune = job.tune.as_ref().filter(|tune| tune.prune && !tune.maximize && tune.search != Method::Halving)?;
     // With a target transform, the learner's loss and the metric are on different scales.
@@ -135,10 +143,11 @@ pub fn bar(job: &Job, train: &Train, best: f64) -> Option<f64> {
     loss_at(&train.algorithm, &train.params, &tune.metric, best).filter(|_| is_comparable)
 }
 
-/// The job of a trial, and its learner with the trial's part of the trees or epochs.
+/// Returns the job of a trial, and its learner with the trees or epochs reduced to the trial's successive halving
+/// budget.
 fn job_of(job: &Job, trial: &Trial) -> Result<(Job, Train), JobError> {
     let job = job.of_candidate(&trial.candidate)?;
-    let mut train = job.train.clone().ok_or_else(|| JobError::at("tune", "`tune` without `train`"))?;
+    let mut train = job.train.clone().ok_or_else(|| JobError::at("tune", "`tune` requires `train`"))?;
     if let Some(effort) = registry::learner(&train.algorithm).map_err(JobError::of_learner)?.effort().filter(|_| trial.parts > 1)
     {
         let whole = train.params.get(effort.name).cloned().or_else(|| effort.unsaid.value());
@@ -148,6 +157,7 @@ fn job_of(job: &Job, trial: &Trial) -> Result<(Job, Train), JobError> {
     Ok((job, train))
 }
 
+/// Adds a trial to a compatible family that is not full, or starts a new family.
 fn join(families: &mut Vec<Family>, trial: usize, job: Job, train: Train) {
     let kin = |train: &Train| path::family(&train.algorithm, &train.params).map(|params| (train.algorithm.clone(), params));
     let own = kin(&train);
@@ -168,7 +178,7 @@ impl Batch<'_> {
         Ok((self, once(bench.driver, &format!("trials-{}", self.lane), Box::pin(self.test(bench))).await?))
     }
 
-    /// What cannot be learnt with these settings is a result; what goes wrong with the machines ends the job.
+    /// Trains and evaluates the batch. Parameter and data errors fail only its trials; any other error fails the job.
     async fn test(&self, bench: &Bench<'_>) -> Result<Done, Fault> {
         let (began, held_out) = (Instant::now(), HeldOut::new(&self.family.job, self.fold));
         let lane_of = |number: u32| Lane::new(bench.driver, bench.rows.dataset, FIRST_STAGE + number * STAGES_PER_LANE, 1);

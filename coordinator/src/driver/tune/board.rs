@@ -1,4 +1,4 @@
-//! The leaderboard: what every trial came to, as lines while the search runs and as a part of its result.
+//! Leaderboard of a hyperparameter search: collects the trial results for progress lines and for the job result.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +14,13 @@ use crate::driver::held_out::Tested;
 
 #[derive(Default)]
 struct Entry {
-    /// By fold, of its last rung.
+    /// The results per fold, from the trial's latest successive halving rung.
     tested: Vec<Tested>,
     error: Option<String>,
     seconds: f64,
 }
 
+/// The results of all trials so far.
 pub struct Board<'a> {
     job: &'a Job,
     tune: &'a Tune,
@@ -31,12 +32,12 @@ impl<'a> Board<'a> {
         Self { job, tune, entries: BTreeMap::new() }
     }
 
-    /// Notes a trial on a fold; gives its score, of which more is better.
+    /// Records the result of a trial on one fold. Returns its score, for which higher is better.
     pub fn take(&mut self, trial: usize, fold: u32, (tested, seconds): Outcome) -> Option<f64> {
         let (entry, metric) = (self.entries.entry(trial).or_default(), &self.tune.metric);
         let value = tested.as_ref().map_err(Clone::clone).and_then(|Tested { measured, .. }| {
-            let why = measured.undefined.get(metric).map_or("there are no rows to measure it by", String::as_str);
-            measured.value(metric).ok_or_else(|| format!("{metric} has no value: {why}"))
+            let why = measured.undefined.get(metric).map_or("there are no rows to evaluate it on", String::as_str);
+            measured.value(metric).ok_or_else(|| format!("{metric} is undefined: {why}"))
         });
         entry.seconds += seconds;
         entry.tested.truncate(fold as usize);
@@ -51,7 +52,7 @@ impl<'a> Board<'a> {
         Folds::of(self.job, self.entries[&trial].tested.clone())
     }
 
-    /// How far a trial has come, if not to its end.
+    /// Describes how far a trial got, or returns `None` if it ran to completion.
     fn short_of(&self, number: usize, trial: &Trial) -> Option<String> {
         let (done, all) = (self.entries[&number].tested.len(), self.job.folds().unwrap_or(1) as usize);
         let by_fold = (done < all).then(|| format!("{done} of {all} folds"));
@@ -61,7 +62,7 @@ impl<'a> Board<'a> {
             .or_else(|| (trial.parts > 1).then(|| format!("1/{} of training", trial.parts)))
     }
 
-    /// A trial for who watches.
+    /// Formats the progress line of a trial.
     pub fn line(&self, number: usize, trial: &Trial) -> String {
         let learner = (self.tune.learners.len() > 1).then(|| self.tune.learners[trial.candidate.learner].algorithm.clone());
         let settings =
@@ -75,13 +76,13 @@ impl<'a> Board<'a> {
         format!("trial {}: {found} ({tried})", number + 1)
     }
 
-    /// The winner and all trials, the best first.
+    /// Returns the winner and the summary of all trials, best first.
     pub fn result(&self, search: &Search<'_>) -> Result<Tuned, Fault> {
         let (ranking, trials) = (search.ranking(), search.trials());
         let is_whole = |at: &usize| self.entries[at].error.is_none() && self.short_of(*at, &trials[*at]).is_none();
         let Some(best) = ranking.first().copied().filter(is_whole) else {
             let first = self.failures().next().unwrap_or_default();
-            return Err(Fault::new(Kind::Data, format!("none of {} trials came to its end; {first}", trials.len())));
+            return Err(Fault::new(Kind::Data, format!("none of the {} trials completed; {first}", trials.len())));
         };
         let of = |(rank, number): (usize, &usize)| {
             let (trial, entry, folds) = (&trials[*number], &self.entries[number], self.folds(*number).summary());
@@ -126,7 +127,7 @@ impl<'a> Board<'a> {
         self.entries.iter().filter_map(|(number, entry)| Some(format!("trial {}: {}", number + 1, entry.error.as_ref()?)))
     }
 
-    /// What the result warns of.
+    /// Returns a warning if any trials failed.
     pub fn warnings(&self, search: &Search<'_>) -> Option<String> {
         let (failed, all) = (self.failures().count(), search.trials().len());
         self.failures().next().map(|first| format!("{failed} of {all} trials failed; {first}"))

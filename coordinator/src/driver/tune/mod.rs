@@ -1,5 +1,8 @@
-//! The search of a job. `learn::search` says what each round tries; `batches` trains and measures that, side by side and in shared
-//! passes; `board` keeps what came of it. A new leader goes through the same rounds, and finds the results of an earlier one.
+//! Hyperparameter search.
+//!
+//! `sheaf_learn` chooses the trials of each round. `batches` trains and evaluates them concurrently and in shared
+//! passes, and `leaderboard` collects the results. After a restart, the new leader replays the same rounds and reuses
+//! the stored results.
 
 mod batches;
 mod board;
@@ -25,17 +28,18 @@ use super::lane::AT_ONCE;
 use super::measuring::Rows;
 use super::{Driver, OpenPhase, checkpoint};
 
-/// What a search came to.
+/// The outcome of a hyperparameter search.
 #[derive(Serialize, Deserialize)]
 pub struct Tuned {
     pub winner: Candidate,
-    /// What the winner came to.
+    /// The held-out results of the best candidate.
     pub folds: Folds,
-    /// What the result says of the search.
+    /// The summary of the search for the job result.
     pub told: TuningSummary,
 }
 
-/// Searches, if the job does; `target` is as it was found over all rows.
+/// Runs the job's hyperparameter search, if it has one. `target` is the target specification that was fitted on all
+/// rows.
 pub async fn run(driver: &mut Driver, job: &Job, rows: &Rows<'_>, target: Option<&TargetSpec>) -> Result<Option<Tuned>, Fault> {
     let Some(tune) = &job.tune else { return Ok(None) };
     let plan = plan(job, tune);
@@ -60,7 +64,7 @@ pub async fn run(driver: &mut Driver, job: &Job, rows: &Rows<'_>, target: Option
     let mut tuned = board.result(&search)?;
     tuned.told.out_of_time = !had_time;
     if tune.budget_s.is_some() {
-        driver.warn("the search had a budget in time: on a faster or slower cluster it tries other trials, and another may win");
+        driver.warn("the search has a time budget and is not reproducible: a faster or slower cluster runs different trials and may choose a different winner");
     }
     board.warnings(&search).into_iter().for_each(|warning| driver.warn(warning));
     driver.book(batches.account);
@@ -81,21 +85,24 @@ fn plan<'a>(job: &Job, tune: &'a Tune) -> Plan<'a> {
     }
 }
 
-/// What every trial is measured by: what decides, what the job names, and what limits ask of the winner.
+/// Returns the metrics computed for every trial: the objective, the job's metrics, and those that thresholds need from
+/// the winner.
 fn metric_names(job: &Job, tune: &Tune) -> Vec<String> {
     let limits = job.evaluate.limits.iter().filter(|limit| [FOLDS, Segment::Validation.name()].contains(&limit.segment.as_str()));
     let names = std::iter::once(&tune.metric).chain(&job.evaluate.metrics).chain(limits.map(|limit| &limit.metric));
     job.evaluate.built_in(names.map(String::as_str))
 }
 
-/// Whether the budget lasts for a round; the clock is asked once, whoever leads.
+/// Returns whether the time budget allows another round. The decision is stored, so that a new leader makes the same
+/// one.
 async fn has_time(driver: &Driver, tune: &Tune, round: u32) -> Result<bool, Fault> {
     let Some(budget) = tune.budget_s else { return Ok(true) };
     let spent = driver.open_phase.as_ref().map_or(0.0, OpenPhase::seconds);
     once(driver, &format!("round-{round}"), async { Ok(spent < budget as f64) }).await
 }
 
-/// What an earlier leader has kept under a name; else it is made and kept, among the checkpoints of the job.
+/// Returns the value that a previous leader stored under `name`. Otherwise computes it and stores it with the job's
+/// checkpoints.
 async fn once<T: Serialize + DeserializeOwned>(
     driver: &Driver,
     name: &str,
@@ -106,7 +113,7 @@ async fn once<T: Serialize + DeserializeOwned>(
     let location = join(&checkpoint::folder(&driver.context, &driver.job), &name);
     match retry::store(|| stores.get(&location)).await.map(|bytes| serde_json::from_slice(&bytes)) {
         Ok(Ok(kept)) => return Ok(kept),
-        Ok(Err(why)) => driver.log("warn", None, format!("{location} is damaged, and made anew: {why}")),
+        Ok(Err(why)) => driver.log("warn", None, format!("{location} is corrupt and will be recomputed: {why}")),
         Err(DataError::NotFound { .. }) => {}
         Err(error) => return Err(error.into()),
     }

@@ -1,4 +1,4 @@
-//! Finding jobs: by id or a prefix that only one job has, and by what listings ask for.
+//! Job lookup by id or unique id prefix, and filtering for job listings.
 
 use std::cmp::Reverse;
 
@@ -11,19 +11,19 @@ use super::unavailable;
 use crate::board::names_question;
 use crate::context::Context;
 
-/// Jobs named when a prefix is ambiguous.
+/// The maximum number of jobs listed in the error for an ambiguous prefix.
 const NAMED: usize = 5;
 
-/// The states that can be asked for.
+/// The valid values of the state filter.
 const STATES: &[&str] = &["queued", "running", "succeeded", "failed", "cancelled"];
 
-/// The job with this id, or the only one whose id begins so.
+/// Returns the job with the given id or unique id prefix.
 pub async fn find(context: &Context, text: &str) -> Result<(JobId, JobRecord), Status> {
     if text.is_empty() || text.len() > 64 {
-        return Err(Status::not_found(format!("`{text}` is no job id: give an id or the beginning of one")));
+        return Err(Status::not_found(format!("invalid job id `{text}`; pass a job id or a prefix of one")));
     }
     if names_question(text) && context.board.question(text).is_ok() {
-        return Err(Status::invalid_argument(format!("{text} is a question, not a job: it can be shown and cancelled")));
+        return Err(Status::invalid_argument(format!("{text} is a query, not a job; queries can only be shown or cancelled")));
     }
     let prefix = text.to_ascii_uppercase();
     let begin = JobId(prefix.clone());
@@ -33,23 +33,23 @@ pub async fn find(context: &Context, text: &str) -> Result<(JobId, JobRecord), S
     });
     let mut found = found.await.map_err(unavailable)?;
     match found.len() {
-        0 => Err(Status::not_found(format!("job {text} not found; `sheaf jobs list` shows the jobs there are"))),
+        0 => Err(Status::not_found(format!("job {text} not found; run `sheaf jobs list` to list the jobs"))),
         1 => Ok(found.remove(0)),
         more => {
             let mut names: Vec<&str> = found.iter().take(NAMED).map(|(id, _)| id.0.as_str()).collect();
             if more > NAMED {
                 names.push("…");
             }
-            Err(Status::not_found(format!("{text} is the beginning of several jobs ({}); give more of the id", names.join(", "))))
+            Err(Status::not_found(format!("id prefix {text} matches several jobs ({}); use a longer prefix", names.join(", "))))
         }
     }
 }
 
-/// The newest jobs that a listing asks for, and how many there are in all.
+/// Returns the newest jobs that match a list request, and the total number of matches.
 pub async fn matching(context: &Context, request: v1::ListJobsRequest) -> Result<(Vec<(JobId, JobRecord)>, u32), Status> {
     let v1::ListJobsRequest { state, namespace, limit, .. } = request;
     if !state.is_empty() && !STATES.contains(&state.as_str()) {
-        return Err(Status::invalid_argument(format!("`{state}` is no state of jobs; there are {}", STATES.join(", "))));
+        return Err(Status::invalid_argument(format!("unknown job state `{state}`; expected one of: {}", STATES.join(", "))));
     }
     let limit = if limit == 0 { usize::MAX } else { limit as usize };
     let read = context.log.read(move |jobs| {
@@ -65,7 +65,7 @@ pub async fn matching(context: &Context, request: v1::ListJobsRequest) -> Result
     read.await.map_err(unavailable)
 }
 
-/// The newest questions that a listing asks for.
+/// Returns the newest ad-hoc queries that match a list request.
 pub fn questions(context: &Context, request: &v1::ListJobsRequest) -> Vec<v1::QuestionSummary> {
     let mut questions = match request.state.as_str() {
         _ if !request.namespace.is_empty() => Vec::new(),
@@ -79,7 +79,7 @@ pub fn questions(context: &Context, request: &v1::ListJobsRequest) -> Vec<v1::Qu
     questions
 }
 
-/// A state's name for people and programs.
+/// Returns the name of a job state, as shown in the API.
 pub fn name(state: &JobState) -> &'static str {
     match state {
         JobState::Queued => "queued",

@@ -1,4 +1,4 @@
-//! Accepting an order: checked as a whole, written into the log once per key, queued.
+//! Job submission: validates a request, writes it to the log once per idempotency key, and queues it.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
@@ -16,14 +16,14 @@ use crate::crash;
 use crate::event_loop::Input;
 use crate::validate::{Checked, Known, validate};
 
-/// Orders that are checked at the same time. Those with the same key pass the same gate, one by one.
+/// The number of lock stripes, which bounds how many requests are validated concurrently.
 const GATES: usize = 16;
 
-/// Longest key and namespace, in bytes.
+/// The maximum lengths of an idempotency key and a namespace, in bytes.
 const LONGEST_KEY: usize = 256;
 const LONGEST_NAMESPACE: usize = 63;
 
-/// Where orders with equal keys wait for each other.
+/// Striped locks that serialize submissions with the same idempotency key.
 #[derive(Debug, Default)]
 pub struct Gates([Mutex<()>; GATES]);
 
@@ -35,7 +35,7 @@ impl Gates {
     }
 }
 
-/// How an order is to be run.
+/// The idempotency key and the scheduling options of a submission.
 #[derive(Debug, Clone)]
 pub struct Ticket {
     key: String,
@@ -45,13 +45,14 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// Checks key and namespace. Keys belong to their namespace; an order without one gets its own.
+    /// Validates the key and the namespace. Keys are scoped to their namespace, and an empty key is replaced by a
+    /// unique one.
     pub fn new(key: String, namespace: String, priority: i32, deadline_ms: Option<u64>) -> Result<Self, Status> {
         let namespace = if namespace.is_empty() { "default".to_owned() } else { namespace };
         let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_' | '.');
         if namespace.len() > LONGEST_NAMESPACE || !namespace.chars().all(plain) {
             return Err(Status::invalid_argument(format!(
-                "`{namespace}` is no namespace: at most {LONGEST_NAMESPACE} of a-z, 0-9, `-`, `_` and `.`"
+                "invalid namespace `{namespace}`; use at most {LONGEST_NAMESPACE} characters from a-z, 0-9, `-`, `_` and `.`"
             )));
         }
         if key.len() > LONGEST_KEY {
@@ -61,26 +62,26 @@ impl Ticket {
         Ok(Self { key, namespace, priority, deadline_ms })
     }
 
-    /// The job that its key stands for already.
+    /// Returns the job that was already submitted with this key, if any.
     pub async fn known(&self, context: &Context) -> Result<Option<JobId>, Fault> {
         context.read(|jobs| jobs.0.keys.get(&self.key).cloned()).await
     }
 }
 
-/// What comes of a submit.
+/// The outcome of a submission.
 #[derive(Debug, Default)]
 pub struct Accepted {
-    /// Id of the job; empty if the order has errors.
+    /// The job id. It is empty if the request has errors.
     pub job: String,
-    /// Whether it is a new one.
+    /// Whether the job is new, rather than an existing job with the same key.
     pub fresh: bool,
-    /// What is wrong with the order.
+    /// The validation errors.
     pub errors: Vec<v1::JobError>,
-    /// What it will take.
+    /// The estimated size of the job.
     pub estimate: Option<v1::JobEstimate>,
 }
 
-/// Accepts an order, or says what is wrong with it. A pinned time in the spec is kept.
+/// Accepts a job request, or returns its validation errors. A time that is already pinned in `spec` is kept.
 pub async fn submit(context: &Context, gates: &Gates, spec: Spec, ticket: Ticket) -> Result<Accepted, Status> {
     let _gate = gates.pass(&ticket.key).await;
     context.accepting()?;
@@ -98,7 +99,7 @@ pub async fn submit(context: &Context, gates: &Gates, spec: Spec, ticket: Ticket
     Ok(Accepted { job: job.0, fresh, errors: Vec::new(), estimate: Some((&spec.estimate).into()) })
 }
 
-/// The job that the key already stands for; another order under the same key is refused.
+/// Returns the job that was already submitted with this key. Fails if that job has a different request.
 async fn earlier(context: &Context, spec: &Spec, key: &str) -> Result<Option<Accepted>, Status> {
     let wanted = key.to_owned();
     let known = context.log.read(move |jobs| {
@@ -110,13 +111,13 @@ async fn earlier(context: &Context, spec: &Spec, key: &str) -> Result<Option<Acc
     if !spec.order.clone().with_now(old.now_ns).repeats(&old.order) || spec.retry_of != old.retry_of {
         let key = key.split_once('/').map_or(key, |(_, key)| key);
         return Err(Status::already_exists(format!(
-            "the key `{key}` belongs to job {job}, which is another order; give a new key"
+            "the key `{key}` was already used for job {job}, which has a different definition; use a new key"
         )));
     }
     Ok(Some(Accepted { job: job.0, fresh: false, errors: Vec::new(), estimate: Some((&old.estimate).into()) }))
 }
 
-/// Pins the order's time and checks all of it against the data.
+/// Pins the request's time and validates the request against the data.
 async fn checked(context: &Context, spec: Spec, accepted: Millis) -> Result<Spec, Fault> {
     let now_ns = if spec.now_ns == 0 { accepted.0 as i64 * 1_000_000 } else { spec.now_ns };
     let order = spec.order.with_now(now_ns);
@@ -137,10 +138,10 @@ async fn enqueue(context: &Context, spec: String, ticket: Ticket, accepted: Mill
     let key = Some(key);
     let entry = Entry::JobSubmitted { job, key, spec, priority, namespace: namespace.clone(), deadline, now: accepted };
     let context = context.clone();
-    // A task of its own: a client that goes away now must not leave a job that is logged and not queued.
+    // Use a separate task, so that a client disconnect cannot leave a job logged but not queued.
     let accepting = tokio::spawn(async move {
         let Reply::Submitted { job, fresh } = context.propose(entry).await? else {
-            return Err(Fault::internal("the log answered a submit with something else"));
+            return Err(Fault::internal("the log returned an unexpected reply to a job submission"));
         };
         crash::point("after-submit-logged");
         if fresh {
@@ -149,7 +150,7 @@ async fn enqueue(context: &Context, spec: String, ticket: Ticket, accepted: Mill
         }
         Ok((job, fresh))
     });
-    accepting.await.map_err(|e| Fault::internal(format!("accepting the job broke off: {e}")))?
+    accepting.await.map_err(|e| Fault::internal(format!("the task that accepts the job failed: {e}")))?
 }
 
 fn wire_errors(fault: Fault) -> Vec<v1::JobError> {

@@ -1,4 +1,4 @@
-//! What people see of a job: from its record, its feed and the few words of its order that listings need.
+//! Job summaries for clients, built from the job's log record, its feed and a few cached fields of its request.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,10 +14,10 @@ pub use super::find::name as state_name;
 use super::{internal, waiting, wire_kind};
 use crate::context::{Context, Spec};
 
-/// Orders whose few words are kept in memory.
+/// The maximum number of cached requests.
 const KEEP: usize = 20_000;
 
-/// The few words of an order.
+/// The fields of a job request that listings need.
 #[derive(Debug, Clone, Default)]
 struct Brief {
     name: String,
@@ -25,7 +25,7 @@ struct Brief {
     estimate: v1::JobEstimate,
 }
 
-/// The few words of orders, so that a listing does not read them again.
+/// Builds job summaries, and caches request fields so that listings do not reread the requests.
 #[derive(Debug, Default)]
 pub struct Briefs(Mutex<BTreeMap<String, Arc<Brief>>>);
 
@@ -49,16 +49,17 @@ impl Briefs {
         Ok(brief)
     }
 
-    /// A job among others: one whose order cannot be read hides none of them.
+    /// Returns a job's summary for a listing. An unreadable request yields a placeholder name rather than failing the
+    /// listing.
     pub async fn listed(&self, context: &Context, job: &JobId, record: &JobRecord) -> Result<v1::JobSummary, Status> {
         let brief = self.of(context, &record.spec).await.unwrap_or_else(|status| {
-            tracing::warn!(job = job.0, error = status.message(), "the order of a job cannot be read");
-            Arc::new(Brief { name: "(order missing in the store)".into(), ..Brief::default() })
+            tracing::warn!(job = job.0, error = status.message(), "could not read the request of a job");
+            Arc::new(Brief { name: "(job request missing from the store)".into(), ..Brief::default() })
         });
         self.told(&brief, context, job, record).await
     }
 
-    /// All of a job but its result.
+    /// Returns a job's summary, without its result.
     pub async fn summary(&self, context: &Context, job: &JobId, record: &JobRecord) -> Result<v1::JobSummary, Status> {
         let brief = self.of(context, &record.spec).await?;
         self.told(&brief, context, job, record).await
@@ -98,7 +99,7 @@ impl Briefs {
     }
 }
 
-/// Phases in order; one that was open when the job ended, ended with it.
+/// Returns the phases in order. A phase that was running when the job ended gets the job's end time.
 fn phases(record: &JobRecord) -> Vec<v1::PhaseSummary> {
     let summary = |phase: &sheaf_cluster::durable::PhaseRecord| {
         let ended = phase.finished.as_ref().map(|f| f.at).or(record.ended);
@@ -108,12 +109,12 @@ fn phases(record: &JobRecord) -> Vec<v1::PhaseSummary> {
     record.phases.values().map(summary).collect()
 }
 
-/// A job's result as it is told: with the place of the model, for whoever goes on with it.
+/// Serializes a job's result for clients, adding the store location so that they can find the model.
 pub fn told(context: &Context, result: JobResult) -> String {
     json!(JobResult { store: Some(context.base.clone()), ..result }).to_string()
 }
 
-/// The result object of a job as JSON; empty if there is none.
+/// Returns a job's result as JSON, or an empty string if it has none.
 pub async fn result(context: &Context, record: &JobRecord) -> Result<String, Status> {
     let hash = match &record.state {
         JobState::Ended(Outcome::Succeeded { result }) => Some(result),

@@ -1,5 +1,4 @@
-//! Where the time of a job went, stage by stage, as the event loop knows it: of jobs under way, and of those that
-//! ended lately.
+//! Stage timings for the job service. The event loop holds them for running and recently ended jobs.
 
 use serde_json::json;
 use sheaf_cluster::id::JobId;
@@ -12,7 +11,7 @@ use crate::context::Context;
 use crate::driver::account::work;
 use crate::event_loop::Input;
 
-/// Fills in `times` and `work`. Of a job that ended long ago only its result knows them.
+/// Fills in `times` and `work`. For a job that ended long ago, the timings are available only in its result.
 pub async fn fill(context: &Context, job: &JobId, summary: &mut v1::JobSummary) -> Result<(), Status> {
     let (reply, accounts) = oneshot::channel();
     context.events.send(Input::Accounts(job.clone(), reply));

@@ -1,9 +1,12 @@
-//! Workers that cannot do what others may be able to: a folder is not mounted or not allowed there, its disk is full. Such a
-//! worker gets nothing more of the job, and what it owed goes to others. A job fails of it only when nobody else is there.
+//! Worker exclusion: removes a worker from a job after a failure that is local to that worker.
+//!
+//! Examples are a directory that is not mounted or not allowed on the worker, and a full disk. The worker gets no more
+//! shards of the job, and its outstanding shards are reassigned. Such a failure can fail the job only if no other
+//! worker is available.
 //!
 //! ```text
-//! (takes part) ─ own failure, others are there ─▶ set aside for the job ─ nobody else for a while ─▶ (asked once more)
-//!                    └ nobody else is there ─▶ like any other failure
+//! (member) ─ local failure ─┬ others available ─▶ excluded ─ no other worker for 30 s ─▶ (readmitted)
+//!                           └ no other worker  ─▶ handled like any other shard failure
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,24 +16,24 @@ use crate::command::Command;
 use crate::id::{JobId, Millis, Stage, WorkerId};
 use crate::run::Context;
 
-/// For how long a job waits for a worker that can, before those that could not are asked again.
+/// Time that a job waits for a usable worker before its excluded workers are readmitted.
 const PATIENCE: Millis = Millis(30_000);
 
-/// Who is set aside, by job.
+/// The workers that are excluded from each job.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Aside {
     workers: BTreeMap<JobId, BTreeSet<WorkerId>>,
-    /// Since when nobody else has been there.
+    /// The time since which each job has had no usable worker.
     alone: BTreeMap<JobId, Millis>,
 }
 
 impl Aside {
-    /// Whether a worker may take part in a job.
+    /// Returns whether the worker may take part in the job.
     pub fn admits(&self, job: &JobId, worker: WorkerId) -> bool {
         self.workers.get(job).is_none_or(|aside| !aside.contains(&worker))
     }
 
-    /// Forgets a job that has ended.
+    /// Clears the exclusions of a job.
     pub fn forget(&mut self, job: &JobId) {
         self.workers.remove(job);
         self.alone.remove(job);
@@ -38,7 +41,9 @@ impl Aside {
 }
 
 impl Engine {
-    /// Takes a worker out of a job because of a failure that is its own; false where the failure has to be judged like any other.
+    /// Excludes a worker from a job after a worker-local failure.
+    ///
+    /// Returns false if the caller must handle it as an ordinary shard failure instead.
     pub(super) fn set_aside(&mut self, from: &Sender, shard: u32, message: &str, out: &mut Vec<Command>) -> bool {
         let Sender { worker, stage, token } = from;
         if !self.somebody(&stage.job, Some(*worker)) {
@@ -46,25 +51,25 @@ impl Engine {
         }
         let Some(run) = self.stages.get_mut(stage) else { return false };
         let Some(missing) = run.expel((*worker, *token), shard, message, context!(self, &mut *out)) else {
-            // It answers an order that is over.
+            // The report refers to an assignment that is no longer current.
             return true;
         };
         self.aside.workers.entry(stage.job.clone()).or_default().insert(*worker);
         out.push(Command::CloseStage { worker: *worker, stage: stage.clone() });
         run.again(missing, None, context!(self, &mut *out));
-        // A stage for few workers gets another one.
+        // Replace the worker if the stage limits its number of workers.
         self.recruit(stage, &self.everybody(), out);
         self.finish_drains(out);
         true
     }
 
-    /// Whether anybody may take shards of a job, leaving one worker out.
+    /// Returns whether any worker other than `without` can be assigned shards of the job.
     fn somebody(&self, job: &JobId, without: Option<WorkerId>) -> bool {
         let takes = |worker: WorkerId| self.workers.weight(worker).is_some() && self.aside.admits(job, worker);
         self.everybody().into_iter().any(|worker| Some(worker) != without && takes(worker))
     }
 
-    /// Asks those again that were set aside where nobody else has come.
+    /// Readmits the excluded workers of jobs that have had no usable worker for [`READMISSION_DELAY`].
     pub(super) fn relent(&mut self, out: &mut Vec<Command>) {
         let jobs: Vec<JobId> = self.aside.workers.keys().cloned().collect();
         for job in jobs {

@@ -1,4 +1,7 @@
-//! Workers that are gone, the shards that may have been the reason, and the workers that are kept for these.
+//! Worker loss handling: reassigns a lost worker's shards and detects poison shards.
+//!
+//! A poison shard crashes every worker that computes it. A shard that is suspected of this runs in isolation on a
+//! reserved worker; the `poison_shards` module describes the rules.
 
 use std::sync::Arc;
 
@@ -10,7 +13,7 @@ use crate::lease::Lost;
 use crate::run::Context;
 use crate::stage::count;
 
-/// A shard that ended its workers, and how.
+/// A confirmed poison shard, with the error message for its job.
 struct Poison {
     stage: Stage,
     shard: u32,
@@ -18,14 +21,15 @@ struct Poison {
 }
 
 impl Engine {
-    /// A worker is gone, of itself or by force.
+    /// Handles the loss of a worker, whether it crashed or the scheduler disconnected it.
     pub(super) fn lose(&mut self, worker: WorkerId, reason: &str, out: &mut Vec<Command>) {
         self.withdraw(worker, Some(reason), out);
     }
 
-    /// Takes a worker out of everything and orders again what it owed; without a reason it left in good order.
+    /// Removes a worker from all stages and reassigns its outstanding shards. `reason` is `None` after a completed
+    /// drain.
     pub(super) fn withdraw(&mut self, worker: WorkerId, reason: Option<&str>, out: &mut Vec<Command>) {
-        // Who was leaving was told to go, and may well have been ended for being slow about it.
+        // A draining worker may have been killed for shutting down too slowly, so its loss is not blamed on a shard.
         let leaving = self.workers.draining().contains(&worker);
         let alone = !self.reads(worker);
         let kept = self.workers.reserved().contains_key(&worker);
@@ -51,26 +55,29 @@ impl Engine {
                 run.again(lost.missing, None, context!(self, &mut *out));
             }
         }
-        // What waited for it while it was kept for a suspect waits for nobody now.
+        // Assign the shards that were held back for this worker while it was reserved for a suspect shard.
         for run in self.stages.values_mut() {
             run.lease_waiting(context!(self, &mut *out));
         }
         self.refill(out);
         if kept {
-            // What waited for it need not wait any longer.
+            // The reservation has ended, so pending shards need not wait any longer.
             for run in self.stages.values_mut() {
                 run.lease_waiting(context!(self, &mut *out));
             }
         }
     }
 
-    /// Whether a worker reads what it would take over in some stage: what it reads may be what ends it.
+    /// Returns whether the worker is preloading shards for any stage. Preloading a poison shard can also crash it.
     pub(super) fn reads(&self, worker: WorkerId) -> bool {
         self.stages.values().any(|run| run.is_read_by(worker))
     }
 
-    /// Holds the loss against every shard that the worker owed. Returns the shard that is condemned, which
-    /// must have been all that it owed; `alone` says that it read nothing for others meanwhile.
+    /// Records the loss against every shard that was outstanding on the worker, and returns the poison shard if one is
+    /// confirmed.
+    ///
+    /// A shard is confirmed only if it was the worker's only outstanding shard and the worker was not preloading
+    /// others.
     fn blame(
         &mut self,
         worker: WorkerId,
@@ -93,7 +100,7 @@ impl Engine {
                     let (times, ends) = (suspicion.count(), suspicion.ends.join("; "));
                     self.losses.explain(suspicion);
                     let message =
-                        format!("shard {shard} of {name} ended {times} workers, the last with nothing else in hand: {ends}");
+                        format!("shard {shard} of {name} crashed {times} workers, the last of which was computing only this shard: {ends}");
                     return Some(Poison { stage: stage.clone(), shard, message });
                 }
             }
@@ -101,16 +108,16 @@ impl Engine {
         None
     }
 
-    /// Keeps workers for suspects that must be computed alone, gives them these, and lets go of those that
-    /// are no longer needed for it.
+    /// Reserves workers for suspect shards that must run in isolation, assigns those shards, and releases workers that
+    /// are no longer needed.
     pub(super) fn serve_suspects(&mut self, out: &mut Vec<Command>) {
-        // Who is let go of in the first round may be needed for another stage's suspects at once.
+        // A worker that is released in the first round may be needed at once for another stage's suspect shards.
         if self.serve_round(out) {
             self.serve_round(out);
         }
     }
 
-    /// True if a worker was let go of.
+    /// Runs one round of reserving, assigning and releasing. Returns whether a worker was released.
     fn serve_round(&mut self, out: &mut Vec<Command>) -> bool {
         if self.workers.reserved().is_empty() && self.stages.values().all(|run| run.apart() == 0) {
             return false;
@@ -144,13 +151,14 @@ impl Engine {
             for run in self.stages.values_mut() {
                 run.lease_waiting(context!(self, &mut *out));
             }
-            // One that leaves may have been the one that a suspect waited for: another is kept now.
+            // A suspect shard may have been waiting for a worker that is now draining, so reserve another one.
             self.serve_suspects(out);
         }
         released
     }
 
-    /// Keeps at most half of the workers, and no more than there are suspects to serve.
+    /// Reserves workers for suspect shards: at most half of the workers (at least one), and no more than there are
+    /// shards waiting.
     fn keep_workers(&mut self) {
         let stages: Vec<Stage> = self.stages.iter().filter(|(_, run)| run.apart() > 0).map(|(stage, _)| stage.clone()).collect();
         for stage in stages {
@@ -164,7 +172,7 @@ impl Engine {
             }
             let mut free = run.loners(&self.workers);
             free.retain(|worker| !self.reads(*worker));
-            // Those that are done first.
+            // Prefer the workers with the fewest outstanding shards, which will be idle soonest.
             free.sort_by_cached_key(|worker| self.owed(*worker));
             for worker in free.into_iter().take(wanted) {
                 self.workers.reserve(worker, stage.clone(), None);

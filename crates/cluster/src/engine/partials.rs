@@ -1,4 +1,4 @@
-//! Partials that arrive from workers, and the reduce-scatter steps in which workers keep them.
+//! Partial result handling: accepts or rejects partials from workers, and drives reduce-scatter steps.
 
 use std::ops::Range;
 
@@ -20,7 +20,7 @@ pub(super) enum PartialShards {
 }
 
 impl Engine {
-    /// Accepts or refuses a partial, and completes the step with the last one.
+    /// Accepts or rejects a partial, and completes the step once all shards are covered.
     pub(super) fn judge_partial(&mut self, from: Sender, step: Step, shards: PartialShards, digest: u64, out: &mut Vec<Command>) {
         let Sender { worker, stage, token } = from;
         if !self.workers.touch(worker, self.now) {
@@ -71,7 +71,7 @@ impl Engine {
             }
             Verdict::Nondeterministic(shards) => {
                 let message = format!(
-                    "nondeterministic partial: shards {}..{} of {} step {step} gave two results, the last on worker {worker}",
+                    "nondeterministic partial: shards {}..{} of {} step {step} produced two different results, the second on worker {worker}",
                     shards.start,
                     shards.end,
                     run.name()
@@ -92,7 +92,7 @@ impl Engine {
         }
     }
 
-    /// Moves every reduce-scatter step on after an event, and releases the draining workers that one of them no longer needs.
+    /// Advances every reduce-scatter step after an event, and releases the draining workers that are no longer needed.
     pub(super) fn advance_exchanges(&mut self, out: &mut Vec<Command>) {
         let mut has_ended = false;
         for run in self.stages.values_mut() {

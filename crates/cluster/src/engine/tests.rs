@@ -1,4 +1,5 @@
-//! Events in, commands compared: each test is a script of `(event, commands as lines)`.
+//! Scheduler state machine tests. Each test is a script of events and the commands that they should produce, formatted
+//! as lines.
 
 #![expect(clippy::unwrap_used, clippy::single_range_in_vec_init, reason = "tests; lists of ranges are meant")]
 
@@ -7,7 +8,7 @@ mod trouble;
 use super::*;
 use crate::coverage::Block;
 
-/// A command as a short line: `compute 1 a/0#2 1.3 [0..4]`.
+/// Formats a command as a short line, such as `compute 1 a/0#2 1.3 [0..4]` (worker, stage, step, token and shards).
 fn line(command: &Command) -> String {
     match command {
         Command::StartJob { job } => format!("start {job}"),
@@ -38,7 +39,7 @@ impl Script {
         Self(Engine::new(Options { max_running_jobs: 1, ..options }, Term(1)))
     }
 
-    /// Handles an event at a time and compares the commands.
+    /// Handles an event at time `now` and asserts that it produces the expected commands, ignoring notes.
     #[track_caller]
     fn at(&mut self, now: u64, event: Event, expected: &[&str]) {
         let commands = self.0.handle(event, Millis(now));
@@ -51,7 +52,7 @@ impl Script {
         self.at(0, event, expected);
     }
 
-    /// Workers 1 … n with one thread, job `a` running, stage `a/0` of 8 shards open.
+    /// Returns a script with `workers` single-threaded workers, job `a` running, and its stage `a/0` of 8 shards open.
     fn running(workers: u64) -> Self {
         Self::running_with(workers, Options::default())
     }
@@ -109,7 +110,7 @@ fn prepared(worker: u64, generation: u64) -> Event {
     Event::Prepared { worker: WorkerId(worker), stage: stage(0), token: token(generation) }
 }
 
-/// A block of stage 0 with the digest that everybody computes.
+/// Returns the arrival of a block of stage 0, with the digest that all workers agree on.
 fn block(worker: u64, step: u64, generation: u64, level: u32, index: u32) -> Event {
     let block = Block { level, index };
     let (worker, step, token) = (WorkerId(worker), Step(step), token(generation));
@@ -143,7 +144,7 @@ fn a_loss_orders_only_what_is_not_in() {
     script.check(block(1, 0, 2, 1, 0), &["accept a/0#0 1.0"]);
     script.check(block(3, 0, 2, 0, 5), &["accept a/0#0 0.5"]);
     script.check(lost(3), &["compute 1 a/0#0 1.3 [6..7]", "compute 2 a/0#0 1.3 [7..8]"]);
-    // The dead says nothing, and its generation is over for the living too.
+    // Blocks from the lost worker are ignored, and the old token is not valid for the reassigned shards.
     script.check(block(3, 0, 2, 1, 3), &[]);
     script.check(block(1, 0, 2, 0, 6), &["refuse 1 0.6: the worker holds no lease on all of its shards under this token"]);
     script.check(block(1, 0, 3, 0, 6), &["accept a/0#0 0.6"]);
@@ -159,13 +160,13 @@ fn copies_are_compared() {
     let mut script = Script::running(1);
     script.check(ready(0, 0), &["compute 1 a/0#0 1.2 [0..8]"]);
     script.check(block(1, 0, 2, 2, 0), &["accept a/0#0 2.0"]);
-    script.check(block(1, 0, 2, 2, 0), &["refuse 1 2.0: the same block came before"]);
-    script.check(block(1, 0, 2, 1, 0), &["refuse 1 1.0: some of its shards are in already"]);
+    script.check(block(1, 0, 2, 2, 0), &["refuse 1 2.0: the block is a duplicate"]);
+    script.check(block(1, 0, 2, 1, 0), &["refuse 1 1.0: some of its shards are already covered"]);
     script.check(block(1, 0, 2, 9, 0), &["refuse 1 9.0: the tree over 8 shards has no such block"]);
     let Event::BlockArrived { worker, stage, step, token, block, .. } = block(1, 0, 2, 2, 0) else { unreachable!() };
     let differs = Event::BlockArrived { worker, stage, step, token, block, digest: 6 };
     let message =
-        "fail a Internal: nondeterministic partial: shards 0..4 of stage a/0 step 0 gave two results, the last on worker 1";
+        "fail a Internal: nondeterministic partial: shards 0..4 of stage a/0 step 0 produced two different results, the second on worker 1";
     script.check(differs.clone(), &["close 1 a/0", message]);
     script.check(differs, &[]);
 }
@@ -178,7 +179,7 @@ fn a_failed_shard_is_tried_elsewhere_three_times_in_all() {
     script.check(failed(1, 2, 1, true), &[]);
     script.check(block(1, 0, 2, 0, 0), &["accept a/0#0 0.0"]);
     script.check(failed(2, 3, 1, true), &["compute 1 a/0#0 1.4 [1..2]"]);
-    let message = "fail a Data: shard 1 of stage a/0 failed 3 times, the last on worker 1: disk full";
+    let message = "fail a Data: shard 1 of stage a/0 failed 3 times, most recently on worker 1: disk full";
     script.check(failed(1, 4, 1, true), &["close 1 a/0", "close 2 a/0", message]);
 }
 
@@ -198,13 +199,13 @@ fn without_workers_a_stage_waits_and_says_so() {
     script.check(block(1, 0, 2, 1, 0), &["accept a/0#0 1.0"]);
     script.check(lost(1), &[]);
     let waiting = script.0.waiting(&"a".into()).unwrap();
-    assert_eq!(waiting.to_string(), "waits for workers: nobody is there to compute 6 shards of stage a/0");
-    // Somebody who comes then is given all of it at once, prepared or not.
+    assert_eq!(waiting.to_string(), "waits for workers: no worker is available to compute 6 shards of stage a/0");
+    // The next worker to join gets all remaining shards at once, without preloading them first.
     script.check(join(2), &["open 2 a/0 1.3", "compute 2 a/0#0 1.4 [2..8]"]);
     assert_eq!(script.0.waiting(&"a".into()), None);
     script.check(lost(2), &[]);
     script.at(49_999, Event::Tick, &[]);
-    let message = "fail a Deadline: deadline passed: the job waits for workers: nobody is there to compute 6 shards of stage a/0";
+    let message = "fail a Deadline: deadline passed: the job waits for workers: no worker is available to compute 6 shards of stage a/0";
     script.at(50_000, Event::Tick, &[message]);
 }
 
@@ -216,11 +217,11 @@ fn people_read_the_name_of_the_phase() {
     script.check(Event::StageOpened { stage: stage.clone(), plan }, &["open 1 a/7 1.2"]);
     script.check(Event::StepReady { stage: stage.clone(), step: Step(0) }, &["compute 1 a/7#0 1.3 [0..8]"]);
     let waits = |script: &Script| script.0.waiting(&"a".into()).map(|waiting| waiting.to_string());
-    assert_eq!(waits(&script).as_deref(), Some("waits for workers to get ready: 1 worker prepares phase train"));
+    assert_eq!(waits(&script).as_deref(), Some("waits for workers to get ready: 1 worker is preparing phase train"));
     script.check(Event::Prepared { worker: WorkerId(1), stage: stage.clone(), token: token(2) }, &[]);
     assert_eq!(waits(&script), None);
     script.check(lost(1), &[]);
-    assert_eq!(waits(&script).as_deref(), Some("waits for workers: nobody is there to compute 8 shards of phase train"));
+    assert_eq!(waits(&script).as_deref(), Some("waits for workers: no worker is available to compute 8 shards of phase train"));
     script.check(join(2), &["open 2 a/0 1.4", "open 2 a/7 1.5", "compute 2 a/7#0 1.6 [0..8]"]);
     let (worker, token, message) = (WorkerId(2), token(6), "no such file".to_owned());
     let failed = Event::ShardFailed { worker, stage, token, shard: 3, retry: false, own: false, message };
@@ -246,13 +247,13 @@ fn several_newcomers_prepare_a_share_each() {
     let mut script = Script::running(1);
     script.check(ready(0, 0), &["compute 1 a/0#0 1.2 [0..8]"]);
     script.check(join(2), &["open 2 a/0 1.3 [4..8]"]);
-    // Of three shares the third comes from what both would have; worker 2 keeps what is left of its own.
+    // Worker 3's share is taken from both of the others, and worker 2 keeps the rest of its promised shards.
     script.check(join(3), &["open 3 a/0 1.4 [3..4, 7..8]"]);
     script.check(prepared(2, 3), &[]);
     script.check(block(1, 0, 2, 3, 0), &["accept a/0#0 3.0", "complete a/0#0"]);
     script.check(ready(0, 1), &["compute 1 a/0#1 1.5 [0..4, 7..8]", "compute 2 a/0#1 1.5 [4..7]"]);
     script.check(prepared(3, 4), &[]);
-    // Its owner is gone: what worker 3 has prepared goes there, in the middle of the step.
+    // Once their owner is lost, the shards that worker 3 preloaded are assigned to it in the middle of the step.
     script.check(lost(1), &["compute 2 a/0#1 1.6 [0..1]", "compute 3 a/0#1 1.6 [1..4, 7..8]"]);
 }
 
@@ -278,13 +279,13 @@ fn notes_tell_what_happened() {
         commands.filter_map(|c| if let Command::Note(note) = c { Some(note.text) } else { None }).collect()
     };
     assert_eq!(notes(ready(0, 12)), Vec::<String>::new());
-    assert_eq!(notes(lost(2)), ["worker 2 lost between steps 12 and 13 while it owed shards 4..8: stream broke"]);
-    assert_eq!(notes(join(3)), ["worker 3 joins between steps 12 and 13 and reads shards 4..8 to take them over"]);
+    assert_eq!(notes(lost(2)), ["worker 2 lost between steps 12 and 13 with shards 4..8 outstanding: stream broke"]);
+    assert_eq!(notes(join(3)), ["worker 3 joins between steps 12 and 13 and preloads shards 4..8 to take them over"]);
     assert_eq!(notes(prepared(3, 4)), ["worker 3 is ready between steps 12 and 13 and takes over shards 4..8 next"]);
     notes(block(1, 12, 2, 2, 0));
     notes(block(1, 12, 3, 2, 1));
     assert_eq!(notes(ready(0, 13)), ["shards move between steps 12 and 13: worker 3 takes shards 4..8"]);
-    assert_eq!(notes(drain(3)), ["worker 3 leaves: it delivers the 4 shards that it owes and gets no more"]);
+    assert_eq!(notes(drain(3)), ["worker 3 is draining: it finishes its 4 outstanding shards and gets no new ones"]);
 }
 
 #[test]
@@ -295,7 +296,7 @@ fn a_silent_worker_is_lost() {
     script.at(10_000, Event::Tick, &[]);
     script.at(10_001, Event::Tick, &["disconnect 2", "compute 1 a/0#0 1.3 [4..8]"]);
     script.at(10_002, Event::Heartbeat { worker: WorkerId(2) }, &[]);
-    // It comes back under its old id with nothing in hand.
+    // The worker reconnects under its old ID, without any assignments.
     script.at(10_003, join(2), &["open 2 a/0 1.4 [4..8]"]);
     script.at(10_004, join(1), &["compute 2 a/0#0 1.5 [0..4]", "open 1 a/0 1.6", "compute 1 a/0#0 1.7 [4..5]"]);
 }
@@ -311,7 +312,7 @@ fn what_a_silent_worker_owed_does_not_go_to_the_next_silent_one() {
     let commands = script.0.handle(Event::Tick, Millis(10_001));
     let strangers: Vec<String> =
         commands.iter().map(line).filter(|l| l.starts_with("compute") && !l.starts_with("compute 4")).collect();
-    assert_eq!(strangers, [""; 0], "worker 4 alone is there");
+    assert_eq!(strangers, [""; 0], "only worker 4 is alive");
 }
 
 #[test]
@@ -330,7 +331,7 @@ fn later_stages_of_a_view_find_their_caches() {
 fn a_stage_for_one_worker_has_one_at_a_time() {
     let mut script = Script::running(3);
     script.check(ready(0, 0), &["compute 1 a/0#0 1.2 [0..3]", "compute 2 a/0#0 1.2 [3..5]", "compute 3 a/0#0 1.2 [5..8]"]);
-    // Worker 2 owes least.
+    // Worker 2 has the fewest outstanding shards.
     script.check(open(1, StagePlan::one_task()), &["open 2 a/1 1.3"]);
     script.check(ready(1, 0), &["compute 2 a/1#0 1.4 [0..1]"]);
     script.check(
@@ -354,7 +355,7 @@ fn cancel_ends_a_job_once_queued_or_running() {
     script.at(
         60_000,
         Event::Tick,
-        &["disconnect 1", "fail c Deadline: deadline passed: the job waits for its turn: all slots are taken, by a"],
+        &["disconnect 1", "fail c Deadline: deadline passed: the job waits for its turn: all job slots are in use by a"],
     );
     script.check(Event::JobEnded { job: "b".into() }, &[]);
     script.check(queue("d"), &[]);
@@ -396,7 +397,7 @@ fn the_last_one_leaving_makes_the_stage_wait() {
     script.check(drain(1), &[]);
     script.check(failed(1, 2, 0, true), &[]);
     let waiting = script.0.waiting(&"a".into()).unwrap().to_string();
-    assert_eq!(waiting, "waits for workers: nobody is there to compute 1 shard of stage a/0, 1 worker is leaving");
+    assert_eq!(waiting, "waits for workers: no worker is available to compute 1 shard of stage a/0, 1 worker is draining");
     script.check(join(2), &["open 2 a/0 1.3", "compute 2 a/0#0 1.4 [0..1]"]);
 }
 
@@ -404,7 +405,7 @@ fn the_last_one_leaving_makes_the_stage_wait() {
 fn a_plan_that_cannot_be_spread_fails_the_job() {
     let mut script = Script::running(1);
     let bad = StagePlan::shards(8, vec![4, 4], None);
-    let message = "fail a Internal: stage a/1: lease boundaries do not rise: 4 after 4";
+    let message = "fail a Internal: stage a/1: lease boundaries must be strictly increasing, but 4 follows 4";
     script.check(open(1, bad), &["close 1 a/0", message]);
 }
 
@@ -424,7 +425,7 @@ fn blocks_of_another_term_are_refused() {
     let Event::BlockArrived { worker, stage, step, block, digest, .. } = block(1, 4, 2, 3, 0) else { unreachable!() };
     let token = Token { term: Term(2), ..token(2) };
     let other = Event::BlockArrived { worker, stage, step, token, block, digest };
-    script.check(other, &["refuse 1 3.0: the term is 1"]);
+    script.check(other, &["refuse 1 3.0: the current term is 1"]);
 }
 
 #[test]
@@ -446,7 +447,7 @@ fn a_worker_that_tangles_its_blocks_is_asked_again() {
     let mut script = Script::running(1);
     script.check(ready(0, 0), &["compute 1 a/0#0 1.2 [0..8]"]);
     script.check(block(1, 0, 2, 0, 1), &["accept a/0#0 0.1"]);
-    script.check(block(1, 0, 2, 3, 0), &["refuse 1 3.0: some of its shards are in already", "compute 1 a/0#0 1.3 [0..1, 2..8]"]);
+    script.check(block(1, 0, 2, 3, 0), &["refuse 1 3.0: some of its shards are already covered", "compute 1 a/0#0 1.3 [0..1, 2..8]"]);
     script.check(block(1, 0, 2, 1, 1), &["refuse 1 1.1: the worker holds no lease on all of its shards under this token"]);
     script.check(block(1, 0, 3, 1, 1), &["accept a/0#0 1.1"]);
 }
@@ -461,7 +462,7 @@ fn a_worker_that_cannot_read_fails_nobodys_job() {
     let mut script = Script::running(3);
     script.check(ready(0, 0), &["compute 1 a/0#0 1.2 [0..3]", "compute 2 a/0#0 1.2 [3..5]", "compute 3 a/0#0 1.2 [5..8]"]);
     script.check(cannot(2, 2, 3), &["close 2 a/0", "compute 1 a/0#0 1.3 [3..4]", "compute 3 a/0#0 1.3 [4..5]"]);
-    // Said again it says nothing new, and later stages leave the worker out.
+    // A repeated failure changes nothing, and later stages do not use the worker.
     script.check(cannot(2, 2, 4), &[]);
     script.check(open(1, plan(8)), &["open 1 a/1 1.4", "open 3 a/1 1.4"]);
     script.check(cannot(1, 3, 3), &["close 1 a/0", "compute 3 a/0#0 1.5 [0..4]"]);

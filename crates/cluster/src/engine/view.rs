@@ -1,4 +1,4 @@
-//! Reading, for status pages: who is here, what runs, what a job waits for.
+//! Read-only status accessors of the scheduler: workers, stages, leases, the job queue and wait reasons.
 
 use super::Engine;
 use crate::id::{JobId, Stage, Term, WorkerId};
@@ -9,12 +9,12 @@ use crate::run::StageRun;
 use crate::stage::StageProgress;
 
 impl Engine {
-    /// Whose engine it is.
+    /// Returns the leader term that this scheduler belongs to.
     pub fn term(&self) -> Term {
         self.tokens.term()
     }
 
-    /// Workers that are there.
+    /// Returns the status of every connected worker.
     pub fn workers(&self) -> Vec<WorkerStatus> {
         let status = |(worker, known): (WorkerId, &Worker)| WorkerStatus {
             worker,
@@ -29,23 +29,23 @@ impl Engine {
         self.workers.iter().map(status).collect()
     }
 
-    /// Open stages.
+    /// Returns the progress of every open stage.
     pub fn stages(&self) -> Vec<StageProgress> {
         self.stages.values().map(StageRun::progress).collect()
     }
 
-    /// Where a stage stands; `None` if it is not open.
+    /// Returns the progress of a stage, or `None` if it is not open.
     pub fn progress(&self, stage: &Stage) -> Option<StageProgress> {
         self.stages.get(stage).map(StageRun::progress)
     }
 
-    /// Leases of the current step of a stage, with the shards still owed under each.
+    /// Returns the leases of the stage's current step, each with its outstanding shards.
     pub fn leases(&self, stage: &Stage) -> Vec<LeaseStatus> {
         let step = self.stages.get(stage).and_then(|run| run.step.as_ref());
         step.map(|step| step.leases(stage)).unwrap_or_default()
     }
 
-    /// What a job waits for; `None` if it goes on, or is not known.
+    /// Returns the reason why a job is waiting, or `None` if it is making progress or unknown.
     pub fn waiting(&self, job: &JobId) -> Option<Waiting> {
         self.jobs.waiting(job, self.options.max_running_jobs).or_else(|| {
             let number = |number| Stage { job: job.clone(), number };
@@ -68,12 +68,12 @@ impl Engine {
         nobody_is_ready.then_some(Waiting::Preparing { stage, workers })
     }
 
-    /// Queued jobs in the order in which they would start now.
+    /// Returns the queued jobs in the order in which they would start now.
     pub fn queue(&self) -> Vec<JobId> {
         self.jobs.queue()
     }
 
-    /// Jobs that have a slot: they run, or they are being stopped.
+    /// Returns the jobs that occupy a slot, because they are running or being stopped.
     pub fn running(&self) -> Vec<JobId> {
         self.jobs.running()
     }

@@ -1,4 +1,4 @@
-//! Verdicts on blocks, and what is owed after losses, failures and second leases.
+//! Lease tests: validation of blocks, and the outstanding shards after worker losses, failures and speculative leases.
 
 #![expect(clippy::single_range_in_vec_init, reason = "lists of ranges are meant")]
 
@@ -85,7 +85,7 @@ fn a_tangled_block_leaves_what_is_not_in_to_be_ordered_again() {
     assert_eq!(judge(&mut run, W1, newer, 1, 1, 7), Verdict::Accept);
 }
 
-/// W2 helps with shards 1 … 3 of W1.
+/// Returns a step in which W2 has a speculative lease on W1's shards `1..3`.
 fn doubled() -> (StepRun, Token, Token) {
     let (mut run, token, newer) = step();
     run.double(W2, newer, &[(W1, 1..3)], NOW);
@@ -110,7 +110,7 @@ fn of_two_copies_the_first_counts() {
 fn what_overlaps_a_copy_is_owed_by_the_other() {
     let (mut run, token, newer) = doubled();
     assert_eq!(judge(&mut run, W2, newer, 0, 1, 7), Verdict::Accept);
-    // Shard 2 is still owed by the helper; 0 and 3 by nobody.
+    // Shard 2 is still outstanding on W2, but shards 0 and 3 are now unassigned.
     assert_eq!(judge(&mut run, W1, token, 2, 0, 7), Verdict::Tangled(vec![0..1, 3..4]));
     assert_eq!((run.owed(W1), run.owed(W2)), (0, 5));
     assert_eq!(run.revoke(W2), Lost { owed: vec![2..3, 4..8], missing: vec![2..3, 4..8] });

@@ -25,7 +25,7 @@ pub(super) struct ExchangeRun {
     early: Option<EarlyAssignment>,
 }
 
-/// The leases on which owners rely that were assigned at the start of a step.
+/// The leases that owners rely on when they are assigned at the start of a step.
 #[derive(Debug, Clone)]
 struct EarlyAssignment {
     token: Token,
@@ -87,7 +87,7 @@ impl StageRun {
         }
     }
 
-    /// Records an accepted partial. Returns false if this is no reduce-scatter step.
+    /// Records an accepted partial. Returns false if this is not a reduce-scatter step.
     pub fn record_holder(&mut self, worker: WorkerId, range: Range<u32>) -> bool {
         self.exchange.as_mut().map(|exchange| exchange.holders.entry(worker).or_default().push(range)).is_some()
     }
@@ -109,7 +109,8 @@ impl StageRun {
         }
     }
 
-    /// Assigns owners, completes the step or aborts it, when its time has come. Returns whether the step has ended.
+    /// Once all shards are covered, assigns owners, completes the step or aborts it. Returns whether the step has
+    /// ended.
     pub fn advance_exchange(&mut self, cx: &mut Context) -> bool {
         // Even a failed step first covers all shards. The survivors have to read the lost worker's shards anyway, and a shard
         // that kills workers is identified only within one step.

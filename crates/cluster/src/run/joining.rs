@@ -1,5 +1,8 @@
-//! Who comes to a stage: a joiner of a stage under way is told what it would take over, reads that, and
-//! has exactly those units from the step after it is ready. Several joiners prepare a share each.
+//! Adding workers to a stage (elastic scale-out).
+//!
+//! A worker that joins a running stage is told which load units it will take over. It preloads them, reports that it is
+//! ready, and owns exactly those units from the next step on. Workers that join at the same time preload one share
+//! each.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,12 +16,14 @@ use crate::note::{Shards, What};
 use crate::placement::{Layout, Seats, place, ranges};
 use crate::suspect::{Losses, Suspicion};
 
-/// After which time a worker that could not get ready is asked again.
+/// Delay before a worker that failed to prepare is asked again.
 const AGAIN: Millis = Millis(5_000);
 
 impl StageRun {
-    /// Lets workers take part as far as there is room: first those that have most shards of the view,
-    /// then those that owe least elsewhere.
+    /// Adds candidate workers to the stage and sends them `OpenStage`.
+    ///
+    /// If the stage has a worker limit, it prefers the workers that own the most shards of the view, then those with
+    /// the fewest outstanding shards in other stages.
     pub fn recruit(&mut self, from: &[WorkerId], owed: impl Fn(WorkerId) -> u32, cx: &mut Context) {
         let fits = |id: &WorkerId| !self.members.contains_key(id) && cx.workers.weight(*id).is_some();
         let mut recruits: Vec<WorkerId> = from.iter().copied().filter(fits).collect();
@@ -34,16 +39,18 @@ impl StageRun {
         }
         let under_way = self.step.is_some();
         let somebody_is_ready = self.members.iter().any(|(id, member)| member.ready && cx.workers.weight(*id).is_some());
-        // Where nobody is ready, orders follow at once: reading first would only be done twice.
+        // If no member is ready, the new workers get leases immediately, so preloading would only read the shards
+        // twice.
         let mut shares = if under_way && somebody_is_ready { self.promise(&recruits, cx.workers) } else { BTreeMap::new() };
         self.stale |= !under_way || !somebody_is_ready;
         let token = self.mint(cx);
         for worker in recruits {
-            // Who is there from the start need not be waited for: orders follow on the same stream.
+            // Workers that join before the first step count as ready, because their leases follow `OpenStage` on the
+            // same stream.
             self.members.insert(worker, Member { opened: token, ready: !under_way, answered: false, again: None });
             let prepare = self.harmless(&shares.remove(&worker).unwrap_or_default(), cx);
             if !prepare.is_empty() {
-                let text = format!("worker {worker} joins {} and reads {} to take them over", self.between(), Shards(&prepare));
+                let text = format!("worker {worker} joins {} and preloads {} to take them over", self.between(), Shards(&prepare));
                 self.note(What::Joining, Some(worker), prepare.clone(), text, cx);
             }
             cx.out.push(Command::OpenStage { worker, stage: self.stage.clone(), token, prepare });
@@ -51,7 +58,7 @@ impl StageRun {
         self.lease_waiting(cx);
     }
 
-    /// Where units would be if everybody who prepares, and these recruits, were there.
+    /// Returns the owner that each unit would have once all members and `joiners` are ready.
     pub(super) fn target(&self, recruits: &[WorkerId], workers: &Workers) -> Vec<WorkerId> {
         let everybody = self.members.keys().chain(recruits);
         let seats: Seats = everybody.filter_map(|id| workers.weight(*id).map(|weight| (*id, weight))).collect();
@@ -62,7 +69,8 @@ impl StageRun {
         place(&self.cuts, &home, &seats)
     }
 
-    /// Promises recruits their shares. Earlier joiners keep what they read already, less what others get.
+    /// Promises units to `joiners` and returns their shares. Earlier joiners keep their promised units, except those
+    /// that move to the new ones.
     fn promise(&mut self, recruits: &[WorkerId], workers: &Workers) -> Layout {
         let target = self.target(recruits, workers);
         self.promised.retain(|unit, worker| target[*unit] == *worker);
@@ -71,7 +79,7 @@ impl StageRun {
         ranges(&self.cuts, target.into_iter().map(|worker| recruits.contains(&worker).then_some(worker)))
     }
 
-    /// A worker answers its `OpenStage`.
+    /// Handles a worker's `Prepared` response to `OpenStage`.
     pub fn prepared(&mut self, worker: WorkerId, token: Token, cx: &mut Context) {
         let Some(member) = self.members.get_mut(&worker).filter(|member| member.opened == token) else { return };
         member.answered = true;
@@ -89,7 +97,7 @@ impl StageRun {
         self.lease_waiting(cx);
     }
 
-    /// Shards that are promised to a worker.
+    /// Returns the shards that are promised to a worker.
     fn share(&self, worker: WorkerId) -> Vec<Range<u32>> {
         let mut share = Vec::new();
         for unit in self.promised.iter().filter(|(_, owner)| **owner == worker).map(|(unit, _)| *unit) {
@@ -98,7 +106,8 @@ impl StageRun {
         share
     }
 
-    /// What of a share may be read beforehand: a shard that is set apart is only touched by who computes it alone.
+    /// Returns the parts of `share` that are safe to preload. An isolated suspect shard is read only by the worker that
+    /// runs it.
     fn harmless(&self, share: &[Range<u32>], cx: &Context) -> Vec<Range<u32>> {
         let Some(step) = &self.step else { return share.to_vec() };
         let mut safe = Vec::new();
@@ -115,24 +124,26 @@ impl StageRun {
         safe
     }
 
-    /// Whether a worker reads what it would take over: that may end it, whatever it owes.
+    /// Returns whether the worker is preloading promised units. That can crash it regardless of its outstanding shards.
     pub fn is_read_by(&self, worker: WorkerId) -> bool {
         let reads = self.members.get(&worker).is_some_and(|member| !member.answered && member.again.is_none());
         reads && self.promised.values().any(|owner| *owner == worker)
     }
 
-    /// A worker could not get ready. False if that is not what the token stands for.
+    /// Handles a failure to prepare by scheduling a retry. Returns false if `token` is not that of a pending
+    /// `OpenStage`.
     pub fn unprepared(&mut self, worker: WorkerId, token: Token, message: &str, cx: &mut Context) -> bool {
         let waits = |member: &&mut Member| member.opened == token && !member.answered;
         let Some(member) = self.members.get_mut(&worker).filter(waits) else { return false };
         member.again = Some(cx.now.plus(AGAIN));
-        let text = format!("worker {worker} could not get ready and tries again in {AGAIN} ms: {message}");
+        let text = format!("worker {worker} failed to prepare for the stage and retries in {AGAIN} ms: {message}");
         self.note(What::Retried, Some(worker), Vec::new(), text, cx);
         true
     }
 
-    /// Takes a worker out that cannot do what others may be able to; gives the shards that nobody owes now. `None` if it neither
-    /// owes the shard under this token nor gets ready under it.
+    /// Removes a worker after a worker-local failure, and returns the shards that must be reassigned.
+    ///
+    /// Returns `None` if `token` is neither that of a lease on the shard nor that of a pending `OpenStage`.
     pub fn expel(&mut self, from: (WorkerId, Token), shard: u32, message: &str, cx: &mut Context) -> Option<Vec<Range<u32>>> {
         let (worker, token) = from;
         let member = self.members.get(&worker)?;
@@ -146,12 +157,12 @@ impl StageRun {
             missing.push(shard..shard + 1);
             missing.sort_by_key(|range| range.start);
         }
-        let text = format!("worker {worker} is set aside, others compute its shards: {message}");
+        let text = format!("worker {worker} is excluded from the job and its shards are reassigned: {message}");
         self.note(What::SetAside, Some(worker), missing.clone(), text, cx);
         Some(missing)
     }
 
-    /// Asks those again who could not get ready some time ago.
+    /// Resends `OpenStage` to the workers that failed to prepare and whose retry delay has passed.
     pub fn ask_again(&mut self, cx: &mut Context) {
         let due = |member: &Member| member.again.is_some_and(|again| again <= cx.now);
         let due: Vec<WorkerId> = self.members.iter().filter(|(_, member)| due(member)).map(|(id, _)| *id).collect();

@@ -1,5 +1,7 @@
-//! Orders within a step: what was lost, failed, given back or put aside goes to those who are there, in
-//! whole units; suspects wait until a worker is free for one of them alone.
+//! Shard reassignment within a step.
+//!
+//! Shards that were lost, failed, returned or deferred are leased to the available workers, one worker per load unit.
+//! Suspected poison shards wait until an idle worker can run one of them in isolation.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,14 +16,14 @@ use crate::placement::{Layout, Seats, split};
 use crate::stage::{only, push_joined};
 use crate::suspect::Losses;
 
-/// Ranges of shards in a unit, with whatever belongs to them.
+/// The index of a load unit, and tagged shard ranges within it.
 type Piece<T> = (usize, Vec<(T, Range<u32>)>);
 
 type Pieces<T> = Vec<Piece<T>>;
 
 impl StageRun {
-    /// Orders shards again that nobody owes: suspects apart, the others at once and, if possible, not from
-    /// `avoid`.
+    /// Reassigns unassigned shards, avoiding the worker `avoid` if possible. Shards that must run in isolation are
+    /// queued instead.
     pub fn again(&mut self, missing: Vec<Range<u32>>, avoid: Option<WorkerId>, cx: &mut Context) {
         let Some(step) = self.step.as_mut() else { return };
         let limit = cx.options.max_attempts;
@@ -46,20 +48,21 @@ impl StageRun {
             if let Some(step) = self.step.as_mut() {
                 step.set_apart(shard);
             }
-            let text = format!("shard {shard} is computed alone from now on, since it may have ended its workers: {ends}");
+            let text = format!("shard {shard} is computed alone from now on, because it may have crashed its workers: {ends}");
             self.note(What::Suspected, None, only(shard..shard + 1), text, cx);
         }
         self.spread(rest, avoid, cx);
     }
 
-    /// Orders what was put aside, if somebody is there.
+    /// Leases the deferred shards if a worker is available.
     pub fn lease_waiting(&mut self, cx: &mut Context) {
         let waiting = self.step.as_mut().map(StepRun::take_waiting).unwrap_or_default();
         self.spread(waiting, None, cx);
     }
 
-    /// Orders shards of the current step from those who are there: from whoever has or has prepared their
-    /// unit, else by weight; with nobody there they wait.
+    /// Leases shards of the current step to the available workers, or defers them if there are none.
+    ///
+    /// A unit goes to the worker that has preloaded it or owns it. The remaining units are distributed by weight.
     fn spread(&mut self, missing: Vec<Range<u32>>, avoid: Option<WorkerId>, cx: &mut Context) {
         if missing.is_empty() {
             return;
@@ -85,6 +88,7 @@ impl StageRun {
         }
     }
 
+    /// Returns the weights of the unreserved members, without `avoid` unless it is the only one.
     fn willing(&self, avoid: Option<WorkerId>, cx: &Context) -> Seats {
         let mut seats = self.free_seats(cx.workers);
         if let Some(avoid) = avoid.filter(|_| seats.len() > 1) {
@@ -93,14 +97,14 @@ impl StageRun {
         seats
     }
 
-    /// Who should compute a unit: who has prepared it and is ready, else who has it.
+    /// Returns the preferred worker for a unit: a ready worker that has preloaded it, or else its current owner.
     fn natural(&self, unit: usize, seats: &Seats) -> Option<WorkerId> {
         let ready = |worker: &WorkerId| self.members.get(worker).is_some_and(|member| member.ready);
         let prepared = self.promised.get(&unit).copied().filter(ready);
         prepared.filter(|worker| seats.contains_key(worker)).or(self.home[unit].filter(|worker| seats.contains_key(worker)))
     }
 
-    /// Cuts ranges at unit boundaries and groups them by unit: a unit is loaded by one worker.
+    /// Splits ranges at unit boundaries and groups them by unit, so that each unit is loaded by only one worker.
     pub(super) fn pieces<T: Copy>(&self, missing: impl IntoIterator<Item = (T, Range<u32>)>) -> Pieces<T> {
         let mut pieces = Pieces::new();
         for (tag, Range { mut start, end }) in missing {
@@ -118,7 +122,7 @@ impl StageRun {
         pieces
     }
 
-    /// Orders shards of the current step on top of what is ordered; their units move to this worker.
+    /// Grants the worker an additional lease in the current step, and makes it the owner of the affected units.
     fn order(&mut self, worker: WorkerId, token: Token, ranges: Vec<Range<u32>>, cx: &mut Context) {
         for range in &ranges {
             for unit in self.unit(range.start)..=self.unit(range.end - 1) {
@@ -141,7 +145,7 @@ impl StageRun {
         }
     }
 
-    /// Orders a failed shard from somebody else, if somebody else is there.
+    /// Retries a failed shard on the least loaded worker, preferring one on which it has not failed yet.
     pub fn retry(&mut self, shard: u32, failed: WorkerId, message: &str, cx: &mut Context) {
         let Some(step) = self.step.as_ref() else { return };
         let text = format!("shard {shard} failed on worker {failed} and is tried again: {message}");
@@ -161,21 +165,22 @@ impl StageRun {
         }
     }
 
-    /// Shards came back without blame.
+    /// Reassigns shards that a worker returned uncomputed. This does not count as a failed attempt.
     pub fn returned(&mut self, worker: WorkerId, missing: Vec<Range<u32>>, cx: &mut Context) {
         if !missing.is_empty() {
-            let text = format!("worker {worker} gave {} back, since another shard of the order failed", Shards(&missing));
+            let text = format!("worker {worker} gave back {} because another shard in the same assignment failed", Shards(&missing));
             self.note(What::Retried, Some(worker), missing.clone(), text, cx);
             self.again(missing, Some(worker), cx);
         }
     }
 
-    /// How many shards wait to be computed alone.
+    /// Returns the number of shards that are waiting to run in isolation.
     pub fn apart(&self) -> usize {
         self.step.as_ref().map_or(0, |step| step.apart().len())
     }
 
-    /// Who could compute a suspect next: ready, free, best without a failure of that shard.
+    /// Returns the unreserved workers that could run the next suspect shard, with those on which it has not failed
+    /// first.
     pub fn loners(&self, workers: &Workers) -> Vec<WorkerId> {
         let next = self.step.as_ref().and_then(|step| step.apart().first().copied());
         let mut free: Vec<WorkerId> = self.free_seats(workers).into_keys().collect();
@@ -184,7 +189,7 @@ impl StageRun {
         free
     }
 
-    /// Orders the next suspect from a worker that owes nothing to anybody. The unit stays where it is.
+    /// Leases the next suspect shard to an idle worker, and returns the shard. The owner of its unit does not change.
     pub fn run_alone(&mut self, worker: WorkerId, cx: &mut Context) -> Option<u32> {
         let token = self.mint(cx);
         let run = self.step.as_mut()?;
@@ -200,7 +205,7 @@ fn give(orders: &mut Layout, worker: WorkerId, ranges: Vec<((), Range<u32>)>) {
     orders.entry(worker).or_default().extend(ranges.into_iter().map(|(_, range)| range));
 }
 
-/// Disjoint ranges in order, those that touch as one.
+/// Sorts disjoint ranges and merges adjacent ones.
 fn joined(mut ranges: Vec<Range<u32>>) -> Vec<Range<u32>> {
     ranges.sort_by_key(|range| range.start);
     let mut joined = Vec::new();
@@ -208,7 +213,7 @@ fn joined(mut ranges: Vec<Range<u32>>) -> Vec<Range<u32>> {
     joined
 }
 
-/// Deals pieces in contiguous runs, by weight.
+/// Distributes units among workers in contiguous runs, in proportion to their weights.
 pub(super) fn deal<T>(pieces: Pieces<T>, seats: &Seats) -> Vec<(WorkerId, Piece<T>)> {
     let size = |(_, ranges): &Piece<T>| ranges.iter().map(|(_, range)| range.end - range.start).sum();
     let sizes: Vec<u32> = pieces.iter().map(size).collect();
@@ -217,7 +222,7 @@ pub(super) fn deal<T>(pieces: Pieces<T>, seats: &Seats) -> Vec<(WorkerId, Piece<
     pieces.into_iter().zip(split(&sizes, &shares)).map(|(piece, seat)| (workers[seat], piece)).collect()
 }
 
-/// What is dealt, by worker.
+/// Groups assigned items by worker.
 pub(super) fn by_worker<T>(dealt: Vec<(WorkerId, T)>) -> BTreeMap<WorkerId, Vec<T>> {
     let mut orders = BTreeMap::<WorkerId, Vec<T>>::new();
     for (worker, piece) in dealt {

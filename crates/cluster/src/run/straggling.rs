@@ -1,5 +1,7 @@
-//! Who is late: what it owes is ordered a second time from workers that have nothing to do in the step,
-//! and what the times of whole steps say of everybody's pace.
+//! Speculative execution and straggler detection.
+//!
+//! A straggler's outstanding shards are also leased to workers that are idle in the current step. The timings of
+//! completed steps feed the estimate of each worker's throughput.
 
 use std::ops::Range;
 
@@ -14,14 +16,15 @@ use crate::pace::{FULL, Judgement, part};
 use crate::placement::Seats;
 use crate::stage::push_joined;
 
-/// Where few are done, or a worker has units to read that others need not, it may take so many times longer.
+/// Factor by which the straggler threshold is relaxed when few workers have finished, or when a worker has to read
+/// uncached units and the others do not.
 const PATIENCE: u64 = 2;
 
 impl StageRun {
-    /// Orders what late workers owe a second time (with `Options::speculate`), whole units, from those who have nothing to do. Late is
-    /// who was asked longer ago than `Options::speculate_percent` of the time that the step has taken those
-    /// who are done (if these are few: of what the last step took, twice), and `Options::speculate_floor`; by so
-    /// many times longer as there are stages that it computes for, and twice if it has new units to read.
+    /// Leases the outstanding shards of stragglers to idle workers as well, if `SchedulingOptions::speculate` is set.
+    ///
+    /// A worker is a straggler if its last assignment is older than [`Self::straggler_threshold`]. The threshold is
+    /// doubled for a worker that has to read uncached units, unless all workers do.
     pub fn straggle(&mut self, cx: &mut Context) {
         let Some(step) = self.step.as_ref().filter(|step| !step.is_complete()) else { return };
         let turns: Vec<Turn> = step.turns().collect();
@@ -40,13 +43,18 @@ impl StageRun {
             return;
         }
         if overdue {
-            // They wait for a worker that is busy with a suspect; others have time now.
+            // The deferred shards are waiting for a worker that is reserved for a suspect shard, but other workers are
+            // idle now.
             return self.lease_waiting(cx);
         }
         self.double(&late, &helpers, cx);
     }
 
-    /// The time after which a worker is late.
+    /// Returns the time after which a worker is a straggler, or `None` if there is no baseline yet.
+    ///
+    /// The baseline is the median time of the workers that have finished or, if fewer than half have, twice the median
+    /// of the last step. The threshold is `speculate_percent` of the baseline but at least `speculate_floor`,
+    /// multiplied by the number of concurrent stages.
     fn limit(&self, turns: &[Turn], cx: &Context) -> Option<Millis> {
         let mut times: Vec<u64> = turns.iter().filter_map(took).map(|time| time.0).collect();
         times.sort_unstable();
@@ -59,17 +67,18 @@ impl StageRun {
         Some(Millis(limit.max(cx.options.speculate_floor.0) * u64::from(cx.rivals)))
     }
 
-    /// Whether everybody reads new units: then all can be compared.
+    /// Returns whether every worker has to read uncached units, in which case their times are comparable.
     fn all_cold(&self, turns: &[Turn]) -> bool {
         turns.iter().all(|turn| self.cold.contains(&turn.worker))
     }
 
-    /// Ready members that owe nothing in the step and are not kept for something else.
+    /// Returns the weights of the ready members that have no outstanding shards in this step and are not reserved.
     fn idle(&self, step: &StepRun, cx: &Context) -> Seats {
         let members = self.members.iter().filter(|(id, member)| member.ready && step.owed(**id) == 0);
         members.filter_map(|(id, _)| cx.workers.free_weight(*id).map(|weight| (*id, weight))).collect()
     }
 
+    /// Distributes the stragglers' outstanding shards among `helpers` as speculative leases.
     fn double(&mut self, late: &[Turn], helpers: &Seats, cx: &mut Context) {
         let Some(step) = self.step.as_ref() else { return };
         let mut owed: Vec<(WorkerId, Range<u32>)> = Vec::new();
@@ -91,7 +100,7 @@ impl StageRun {
         for (worker, shards, waited) in notes {
             self.late.insert(worker);
             let who = orders.keys().take(8).map(ToString::to_string).collect::<Vec<_>>().join(", ");
-            let text = format!("worker {worker} has owed {} for {waited} ms: asked of worker {who} too", Shards(&shards));
+            let text = format!("worker {worker} has had {} outstanding for {waited} ms; running speculative copies on worker {who}", Shards(&shards));
             self.note(What::Doubled, Some(worker), shards, text, cx);
         }
         let token = self.mint(cx);
@@ -107,7 +116,7 @@ impl StageRun {
         }
     }
 
-    /// The step is complete: what it says of everybody's pace.
+    /// Records the timings of a completed step, and returns any resulting verdicts on the workers' throughput.
     pub fn finished(&mut self, cx: &mut Context) -> Vec<(WorkerId, Judgement)> {
         let Some(step) = self.step.as_ref() else { return Vec::new() };
         let turns: Vec<Turn> = step.turns().collect();
@@ -117,14 +126,15 @@ impl StageRun {
         if !cx.options.speculate {
             return Vec::new();
         }
-        // Who read new units cannot be compared with who did not; where all did, it can.
+        // A worker that read uncached units is comparable with the others only if all of them did.
         let all_cold = self.all_cold(&turns);
         let comparable = |turn: &&Turn| all_cold || !self.cold.contains(&turn.worker);
         let mut judged = Vec::new();
         for turn in turns.iter().filter(comparable) {
             let own = cx.now.since(turn.since);
             if self.late.contains(&turn.worker) && turn.delivered < turn.granted {
-                // It was not half done, or it would have been asked no second time; how far it was nobody knows.
+                // The straggler's progress is unknown. Assume that it was at most half done, since other workers
+                // overtook it.
                 let usual = self.usual.unwrap_or_default();
                 let pace = part(u128::from(usual.0 * u64::from(cx.rivals)), u128::from(own.0)) / 2;
                 judged.push((turn.worker, Judgement::Overtaken(pace.clamp(FULL / 4, FULL))));
@@ -140,7 +150,8 @@ impl StageRun {
         judged
     }
 
-    /// Units of a worker that was overtaken stay with those who helped, but for its new share.
+    /// Transfers an overtaken straggler's units to the workers that ran them speculatively, except for its reduced
+    /// share.
     pub fn hand_over(&mut self, worker: WorkerId, workers: &Workers) {
         let seats = self.seats(workers);
         let weight = u128::from(seats.get(&worker).copied().unwrap_or(0));
@@ -160,22 +171,22 @@ impl StageRun {
         self.stale = true;
     }
 
-    /// Says for people that a worker's share changes.
+    /// Emits a note about a change in a worker's share of shards.
     pub fn note_pace(&self, worker: WorkerId, pace: u32, cx: &mut Context) {
         if self.members.contains_key(&worker) {
             let percent = (u64::from(pace) * 100).div_ceil(u64::from(FULL));
-            let text = format!("worker {worker} gets {percent} % of a full share from the next step on");
+            let text = format!("worker {worker} gets {percent}% of a full share of shards from the next step on");
             self.note(What::Paced, Some(worker), Vec::new(), text, cx);
         }
     }
 }
 
-/// The time from the first order to the last delivery.
+/// Returns the time from the worker's first assignment until it finished, or `None` if it has not.
 fn took(turn: &Turn) -> Option<Millis> {
     turn.done.map(|done| done.since(turn.since))
 }
 
-/// Whether a worker was asked once and has delivered everything itself.
+/// Returns whether the worker received a single assignment and delivered all of it itself.
 fn is_whole(turn: &Turn) -> bool {
     turn.owed == 0 && turn.delivered == turn.granted && turn.since == turn.last
 }
@@ -192,7 +203,7 @@ mod tests {
     use crate::run::Member;
     use crate::stage::StagePlan;
 
-    /// Workers with two shards each, in a step that began at 0.
+    /// A stage whose workers have two shards each, in a step that began at time 0.
     struct Scene {
         workers: Workers,
         tokens: Tokens,
@@ -229,7 +240,7 @@ mod tests {
             out.iter().filter_map(order).collect()
         }
 
-        /// A worker delivers its two shards.
+        /// Delivers both shards of a worker at time `now`.
         fn delivers(&mut self, worker: u64, now: u64) {
             let (token, step) = (self.run.token, self.run.step.as_mut().expect("a step is under way"));
             let block = Block { level: 1, index: worker as u32 - 1 };
@@ -237,14 +248,14 @@ mod tests {
             assert!(matches!(verdict, Verdict::Accept), "{verdict:?}");
         }
 
-        /// Who is asked to help at that time.
+        /// Asserts the speculative leases that are granted at time `now`.
         #[track_caller]
         fn check(&mut self, now: u64, expected: &[&str]) {
             assert_eq!(self.at(now, StageRun::straggle), expected, "at {now} ms");
         }
     }
 
-    /// Four workers, of which the first three took 400, 500 and 900 ms.
+    /// Returns a stage with four workers, of which the first three finished after 400, 500 and 900 ms.
     fn one_is_missing() -> Scene {
         let mut scene = Scene::new(4);
         [(1, 400), (2, 500), (3, 900)].into_iter().for_each(|(worker, now)| scene.delivers(worker, now));

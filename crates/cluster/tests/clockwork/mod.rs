@@ -1,6 +1,7 @@
-//! A cluster in simulated time around the engine, millisecond by millisecond: workers with speeds that
-//! read units once and compute shards in order, drivers that step, processes that are killed, stopped
-//! and started again. Nothing here is random but by the seed.
+//! Deterministic cluster simulator that drives the scheduler in steps of one millisecond.
+//!
+//! Simulated workers have individual speeds, read each load unit once, and compute shards in order. They can be killed,
+//! paused and restarted. All randomness comes from the seed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -8,17 +9,17 @@ use std::ops::Range;
 use sheaf_cluster::coverage::{Block, cover};
 use sheaf_cluster::{Command, Engine, Event, JobId, Millis, Note, Options, Stage, StagePlan, Step, Term, Token, What, WorkerId};
 
-/// What a job does: stages one after the other, each of so many steps over the same shards.
+/// The workload of a simulated job: a sequence of stages, each with the same number of steps over the same shards.
 #[derive(Debug, Clone)]
 pub struct Work {
     pub shards: u32,
     pub unit: u32,
     pub stages: u32,
     pub steps: u64,
-    /// Milliseconds at full speed: to compute a shard, to read a unit.
+    /// Milliseconds to compute one shard at full speed. `read` is the time to read one load unit.
     pub compute: u64,
     pub read: u64,
-    /// A shard of stage 0 that ends its worker.
+    /// A poison shard, which crashes the worker that computes it.
     pub poison: Option<u32>,
 }
 
@@ -33,11 +34,11 @@ struct Job {
     steps: u64,
     ended: Option<u64>,
     failed: Option<String>,
-    /// When each step was complete.
+    /// The completion time of each step.
     times: Vec<u64>,
 }
 
-/// Part of an order: a unit to read, then shards to compute.
+/// One operation of an assignment: reading a load unit or computing a shard.
 #[derive(Debug, Clone)]
 enum Piece {
     Read(u32),
@@ -47,26 +48,26 @@ enum Piece {
 #[derive(Debug, Clone)]
 struct Order {
     stage: Stage,
-    /// `None`: the answer to an `OpenStage`.
+    /// `None` for the preloading that `OpenStage` requests.
     step: Option<Step>,
     token: Token,
     ranges: Vec<Range<u32>>,
     todo: VecDeque<Piece>,
-    /// Thousandths of a millisecond left of the first piece.
+    /// Remaining time of the first operation, in microseconds at full speed.
     left: u64,
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct Process {
-    /// Thousandths of full speed.
+    /// Speed in thousandths of full speed.
     pub speed: u64,
     pub stopped: bool,
-    /// Speed changes by up to this many thousandths from order to order.
+    /// Maximum random change of the speed between assignments, in thousandths.
     pub jitter: u64,
     now: u64,
     cached: BTreeSet<(JobId, u32)>,
     orders: VecDeque<Order>,
-    /// Shards that it computed of the step under way.
+    /// Number of shards that the worker has computed.
     pub computed: u64,
     pub units_read: u32,
 }
@@ -126,7 +127,7 @@ impl Clockwork {
         self.tell(Event::JobQueued { job, namespace, priority: 0, deadline: None, submitted });
     }
 
-    /// Kills a worker; another process takes its place after a second.
+    /// Kills a worker. A replacement joins one second later.
     pub fn kill(&mut self, worker: WorkerId) {
         if self.processes.remove(&worker).is_some() {
             self.losses += 1;
@@ -151,7 +152,7 @@ impl Clockwork {
         self.jobs[&JobId::from(job)].failed.as_deref()
     }
 
-    /// When each step of the job was complete.
+    /// Returns the completion time of each step of the job.
     pub fn times(&self, job: &str) -> &[u64] {
         &self.jobs[&JobId::from(job)].times
     }
@@ -160,7 +161,7 @@ impl Clockwork {
         self.notes.iter().filter(|(_, note)| note.what == what).count()
     }
 
-    /// Lets all jobs come to their end, at most until `limit`; gives the time.
+    /// Runs until all jobs have ended and returns the simulated time. Panics if that takes until `limit`.
     pub fn run(&mut self, limit: u64) -> u64 {
         while self.now < limit && self.jobs.values().any(|job| job.ended.is_none()) {
             self.tick();
@@ -169,7 +170,7 @@ impl Clockwork {
         self.now
     }
 
-    /// A millisecond.
+    /// Advances the simulation by one millisecond.
     pub fn tick(&mut self) {
         self.now += 1;
         for event in self.due.remove(&self.now).unwrap_or_default() {
@@ -199,7 +200,7 @@ impl Clockwork {
             let Some(order) = process.orders.front_mut() else { return };
             let work = &self.jobs[&order.stage.job].work;
             let Some(piece) = order.todo.front().cloned() else {
-                let order = process.orders.pop_front().expect("looked at just now");
+                let order = process.orders.pop_front().expect("the queue was just checked");
                 process.now = (process.speed + jitter % (2 * process.jitter + 1)).saturating_sub(process.jitter);
                 return self.answer(worker, &order);
             };
@@ -237,7 +238,7 @@ impl Clockwork {
         }
     }
 
-    /// On the wire for a millisecond.
+    /// Delivers an event after one millisecond of network latency.
     fn later(&mut self, event: Event) {
         self.due.entry(self.now + 1).or_default().push(event);
     }
@@ -279,7 +280,7 @@ impl Clockwork {
     fn order(&mut self, worker: WorkerId, stage: Stage, step: Option<Step>, token: Token, ranges: Vec<Range<u32>>) {
         let unit = self.jobs[&stage.job].work.unit;
         let Some(process) = self.processes.get_mut(&worker) else { return };
-        // The stage went on: what is left of an earlier step is given up.
+        // The stage has moved on, so drop any unfinished assignments of earlier steps.
         process.orders.retain(|order| order.stage != stage || order.step.is_none() || order.step >= step || step.is_none());
         let mut todo = VecDeque::new();
         let mut last = None;

@@ -1,5 +1,6 @@
-//! A world around the engine, driven by random operations: worker processes with their orders, drivers
-//! of jobs, the network's memory of what was sent. What must hold is checked in `model.rs`.
+//! Randomized cluster simulator for property tests of the scheduler.
+//!
+//! It simulates worker processes, job drivers and a network that can repeat messages. `model.rs` checks the invariants.
 
 mod model;
 
@@ -10,28 +11,28 @@ use model::Model;
 use sheaf_cluster::coverage::cover;
 use sheaf_cluster::{Block, Command, Engine, Event, JobId, Millis, Options, Stage, StagePlan, Step, Term, Token, WorkerId};
 
-/// One thing that happens. Numbers pick among what is there.
+/// One simulated operation. Its `u16` arguments select among the existing workers, jobs or blocks.
 #[derive(Debug, Clone)]
 pub enum Op {
-    /// A new worker with so many threads.
+    /// A new worker joins with the given number of threads.
     Join(u32),
     /// A process dies and its stream breaks.
     Kill(u16),
-    /// A worker, dead or alive, opens a new stream under its old id.
+    /// A worker reconnects under its old ID, having lost its state.
     Rejoin(u16),
-    /// A worker wants to leave.
+    /// A worker asks to drain.
     Drain(u16),
-    /// A process stops for a while.
+    /// A worker process is paused.
     Stall(u16),
-    /// … and goes on.
+    /// A paused worker process resumes.
     Resume(u16),
-    /// A worker answers its `OpenStage`s.
+    /// A worker responds to its pending `OpenStage` commands.
     Prepare(u16),
     /// A worker delivers one block.
     Deliver(u16, u16),
-    /// A worker delivers everything.
+    /// A worker delivers all of its blocks.
     DeliverAll(u16),
-    /// Something sent before arrives again.
+    /// A previously sent block arrives again.
     Repeat(u16),
     /// The parent or a child of a block sent before arrives under its token.
     Overlap(u16, u16),
@@ -39,25 +40,25 @@ pub enum Op {
     Forge(u16, u16),
     /// A worker cannot compute one of its shards.
     FailShard(u16, u16),
-    /// A worker gives the rest of an order back.
+    /// A worker returns the remaining shards of an assignment.
     Return(u16),
-    /// Time passes; those who can send heartbeats.
+    /// Time passes, and workers that are not paused send heartbeats.
     Tick(u64),
-    /// A job of a namespace with a priority.
+    /// A job is queued with the given namespace and priority.
     Queue(u8, i32),
-    /// Someone cancels a job.
+    /// A client cancels a job.
     Cancel(u16),
-    /// A driver does the next thing: open a stage, step, close, end.
+    /// A driver takes its next action: it opens a stage, begins a step, closes the stage or ends the job.
     Drive(u16, u16),
     /// A driver that was told to stop has stopped.
     Finish(u16),
-    /// Events that fit nothing.
+    /// An event arrives that refers to an unknown worker, job or stage, or is out of sequence.
     Nonsense(u16),
     /// Another leader takes over.
     NewLeader,
 }
 
-/// An order as a worker process sees it.
+/// An assignment as the worker process sees it.
 #[derive(Debug, Clone)]
 struct Order {
     stage: Stage,
@@ -75,7 +76,7 @@ struct Process {
     orders: Vec<Order>,
 }
 
-/// A block as the network carried it.
+/// A block that was sent over the simulated network.
 #[derive(Debug, Clone)]
 struct Sent {
     worker: WorkerId,
@@ -91,7 +92,7 @@ pub struct World {
     model: Model,
     now: u64,
     history: Vec<(Event, Millis, Vec<Command>)>,
-    /// Processes that exist, whatever the engine believes of them.
+    /// The processes that are actually alive, which may differ from the scheduler's view.
     processes: BTreeMap<WorkerId, Process>,
     sent: Vec<Sent>,
     next_worker: u64,
@@ -109,7 +110,7 @@ fn pick<T: Clone>(from: impl IntoIterator<Item = T>, number: u16) -> Option<T> {
     (!all.is_empty()).then(|| all[usize::from(number) % all.len()].clone())
 }
 
-/// What everybody computes for these shards.
+/// Returns the digest that every worker computes for these shards.
 fn digest(stage: &Stage, step: Step, range: &Range<u32>) -> u64 {
     let seed = u64::from(stage.number) * 1_000_003 + step.0;
     (seed * 1_000_003 + u64::from(range.start)) * 1_000_003 + u64::from(range.end)
@@ -190,12 +191,12 @@ impl World {
         }
     }
 
-    /// The network calms: whoever is there works, drivers go on, and every job must come to its end.
+    /// Stops injecting faults, runs all workers and drivers, and asserts that every job ends.
     pub fn calm(&mut self) {
         for process in self.processes.values_mut() {
             process.stalled = false;
         }
-        // Streams that the engine gave up are opened again.
+        // Reconnect the workers that the scheduler has disconnected.
         let cut_off: Vec<_> = self.processes.keys().copied().filter(|worker| !self.model.is_alive(*worker)).collect();
         cut_off.into_iter().for_each(|worker| self.rejoin(worker));
         if self.model.taking_leases().is_empty() {
@@ -214,10 +215,10 @@ impl World {
                 return;
             }
         }
-        panic!("jobs {:?} never end in a calm network: {:?}", self.model.jobs(), self.engine.stages());
+        panic!("jobs {:?} did not end although the faults have stopped: {:?}", self.model.jobs(), self.engine.stages());
     }
 
-    /// A fresh engine that is told the same says the same.
+    /// Asserts that a new scheduler returns the same commands for the recorded events.
     pub fn replay(self) {
         let mut engine = Engine::new(options(), self.model.term);
         for (event, now, commands) in self.history {
@@ -235,7 +236,7 @@ impl World {
         self.processes.get_mut(&worker).expect("picked among the processes")
     }
 
-    /// The one way to the engine: everything it says is checked, then executed.
+    /// Sends an event to the scheduler, checks the resulting commands against the model, and executes them.
     fn tell(&mut self, event: Event) {
         self.model.before(&event);
         let commands = self.engine.handle(event.clone(), Millis(self.now));
@@ -280,7 +281,7 @@ impl World {
         self.tell(Event::WorkerJoined { worker, threads });
     }
 
-    /// The process is new: it has forgotten everything.
+    /// Reconnects a worker as a new process without any state.
     fn rejoin(&mut self, worker: WorkerId) {
         let process = Process { threads: self.process(worker).threads, ..Process::default() };
         let threads = process.threads;
@@ -289,14 +290,14 @@ impl World {
     }
 
     fn prepare(&mut self, worker: WorkerId) {
-        // Who was leaving may have left since it was picked: with the last shard that somebody else took over.
+        // A draining worker may have exited since it was picked, if another worker delivered its last shard.
         let Some(process) = self.processes.get_mut(&worker).filter(|process| !process.stalled) else { return };
         for (stage, token) in std::mem::take(&mut process.to_prepare) {
             self.tell(Event::Prepared { worker, stage, token });
         }
     }
 
-    /// Delivers a block of the worker's first order; false if it has none.
+    /// Delivers one block of the worker's first assignment. Returns false if it has none or is paused.
     fn deliver(&mut self, worker: WorkerId, number: u16) -> bool {
         let Some(process) = self.processes.get_mut(&worker) else { return false };
         process.orders.retain(|order| !order.todo.is_empty());
@@ -326,7 +327,7 @@ impl World {
         self.arrive(Sent { block, ..sent });
     }
 
-    /// The worker computes the rest of the order all the same.
+    /// Fails one shard. The worker still computes the rest of the assignment.
     fn fail_shard(&mut self, worker: WorkerId, number: u16) {
         let process = self.process(worker);
         let Some(order) = process.orders.iter_mut().find(|order| !order.todo.is_empty()) else { return };
@@ -365,7 +366,7 @@ impl World {
         self.tell(queued(job, namespace, priority, self.now));
     }
 
-    /// The driver: two stages of three steps each, then the end.
+    /// Performs the driver's next action. Each job has two stages of three steps.
     fn drive(&mut self, job: JobId, number: u16) {
         match self.model.next_of(&job) {
             model::Next::Open(stage) => self.tell(Event::StageOpened { stage, plan: plan(number) }),
@@ -389,7 +390,7 @@ impl World {
             5 => Event::JobEnded { job: "nobody's".into() },
             6 => Event::CancelRequested { job: "nobody's".into() },
             7 => Event::StageOpened { stage: Stage { job: "nobody's".into(), number: 0 }, plan: plan(number) },
-            // A driver that repeats itself, or runs ahead.
+            // A driver that repeats a step or runs ahead.
             _ => match open {
                 Some(stage) => Event::StepReady { stage, step: Step(u64::from(number / 9 % 4)) },
                 None => Event::Heartbeat { worker },
@@ -398,7 +399,7 @@ impl World {
         self.tell(event);
     }
 
-    /// The old engine is gone; workers find the new one, running jobs start again from their checkpoint.
+    /// Replaces the scheduler with one for the next term. Workers reconnect, and unfinished jobs are queued again.
     fn new_leader(&mut self) {
         let term = Term(self.model.term.0 + 1);
         let jobs = self.model.new_leader(term);

@@ -1,5 +1,6 @@
-//! What must hold, kept as plainly as possible: an array of counters per step, an array of owners, sets
-//! of who lives. Slow and obvious where the engine is quick.
+//! Reference model of the scheduler's invariants.
+//!
+//! It is deliberately slow and simple: per-shard arrays of counters and owners for each step, and sets of live workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,7 +14,7 @@ enum Job {
     Ending,
 }
 
-/// What a driver does next.
+/// The next action of a job's driver.
 pub enum Next {
     Open(Stage),
     Step(Stage, Step),
@@ -26,21 +27,21 @@ struct StepModel {
     step: Step,
     /// How often each shard was accepted.
     counts: Vec<u32>,
-    /// Who was asked for each shard, under which token, and lives: one, or two if the first is late.
+    /// The live workers that hold a lease on each shard, with their tokens. There are two during speculative execution.
     owners: Vec<Vec<(WorkerId, Token)>>,
-    /// Workers lost with each shard in hand since it was last accepted.
+    /// Number of workers lost while each shard was outstanding on them, since it was last accepted.
     losses: Vec<u32>,
     /// Failures of each shard since it was last accepted.
     failures: Vec<u32>,
     complete: bool,
 }
 
-/// An `OpenStage` that was not answered.
+/// An `OpenStage` command that has not been acknowledged yet.
 struct Opening {
     token: Token,
-    /// The worker reads something for it.
+    /// Whether the worker has shards to preload.
     reads: bool,
-    /// A step had begun: the worker is not ready before it answers.
+    /// Whether a step had already begun, in which case the worker is not ready until it responds.
     late: bool,
 }
 
@@ -62,7 +63,7 @@ pub struct Model {
     closed: BTreeMap<JobId, u32>,
     /// Failures of the shard that failed last.
     last_failures: u32,
-    /// What the worker that was lost last owed, with the number of losses of each shard.
+    /// The outstanding shards of the most recently lost worker, each with its number of losses.
     last_loss: Vec<(Stage, u32, u32)>,
 }
 
@@ -105,7 +106,7 @@ impl Model {
         self.stages[stage].plan.shards
     }
 
-    /// Two stages of three steps.
+    /// Returns the driver's next action. Each job has two stages of three steps.
     pub fn next_of(&self, job: &JobId) -> Next {
         let closed = self.closed.get(job).copied().unwrap_or(0);
         let stage = Stage { job: job.clone(), number: closed };
@@ -119,7 +120,8 @@ impl Model {
         }
     }
 
-    /// Forgets what a leader knows alone. Returns the jobs to queue again, those that ran first.
+    /// Clears the state that only the leader holds. Returns the jobs to queue again, starting with those that were
+    /// running.
     pub fn new_leader(&mut self, term: Term) -> Vec<JobId> {
         self.term = term;
         self.alive.clear();
@@ -132,7 +134,7 @@ impl Model {
         first
     }
 
-    /// The model's own view of an event, before the engine says anything.
+    /// Applies an event to the model before the scheduler handles it.
     pub fn before(&mut self, event: &Event) {
         match event {
             Event::WorkerJoined { worker, .. } => {
@@ -165,7 +167,7 @@ impl Model {
         }
     }
 
-    /// A worker that lived and was not leaving is gone: the shards that it owed have one more loss.
+    /// Removes a worker. If it was alive and not draining, counts a loss against each of its outstanding shards.
     fn lose(&mut self, worker: WorkerId) {
         if self.alive.contains(&worker) && !self.draining.contains(&worker) {
             self.last_loss.clear();
@@ -182,7 +184,7 @@ impl Model {
         self.bury(worker);
     }
 
-    /// Takes shards from a worker as far as it owes them under this token. Returns how many those were.
+    /// Revokes those of `shards` that are outstanding on the worker under `token`, and returns their number.
     fn take(&mut self, worker: WorkerId, stage: &Stage, token: Token, shards: impl Iterator<Item = u32>) -> usize {
         let step = self.stages.get_mut(stage).and_then(|open| open.step.as_mut());
         let Some(step) = step.filter(|_| self.alive.contains(&worker)) else { return 0 };
@@ -226,7 +228,7 @@ impl Model {
         }
     }
 
-    /// Checks the commands in order, then the whole.
+    /// Checks the scheduler's commands in order, then the global invariants.
     pub fn after(&mut self, event: &Event, commands: &[Command], engine: &Engine) {
         for command in commands {
             self.command(event, command);
@@ -257,9 +259,9 @@ impl Model {
             }
             Command::OpenStage { worker, stage, token, prepare } => {
                 self.lives(*worker);
-                assert!(!self.draining.contains(worker), "{worker} is leaving");
+                assert!(!self.draining.contains(worker), "{worker} is draining");
                 self.rises(stage, *token);
-                let open = self.stages.get_mut(stage).expect("rises has looked");
+                let open = self.stages.get_mut(stage).expect("the stage was checked to be open");
                 assert!(open.members.insert(*worker), "{stage} opened twice on {worker}");
                 let opening = Opening { token: *token, reads: !prepare.is_empty(), late: open.step.is_some() };
                 open.openings.insert(*worker, opening);
@@ -268,14 +270,14 @@ impl Model {
             }
             Command::Compute { worker, stage, step, token, ranges } => {
                 self.lives(*worker);
-                assert!(!self.draining.contains(worker), "{worker} is leaving");
+                assert!(!self.draining.contains(worker), "{worker} is draining");
                 self.rises(stage, *token);
                 self.compute((*worker, *token), stage, *step, ranges, event);
             }
             Command::CloseStage { worker, stage } => {
                 self.lives(*worker);
                 let open = self.stages.get_mut(stage).expect("only open stages are closed");
-                assert!(open.members.remove(worker), "{worker} never knew {stage}");
+                assert!(open.members.remove(worker), "{worker} never opened {stage}");
                 open.openings.remove(worker);
                 let owners = open.step.iter_mut().flat_map(|step| step.owners.iter_mut());
                 owners.for_each(|owners| owners.retain(|owner| owner.0 != *worker));
@@ -302,38 +304,39 @@ impl Model {
                 self.lose(*worker);
             }
             Command::DrainDone { worker } => {
-                assert!(self.draining.contains(worker), "{worker} did not want to leave");
+                assert!(self.draining.contains(worker), "{worker} was not draining");
                 for open in self.stages.values() {
                     let owners = open.step.iter().flat_map(|step| step.owners.iter().zip(&step.counts));
                     let owes =
                         owners.filter(|(owners, count)| owners.iter().any(|owner| owner.0 == *worker) && **count == 0).count();
-                    assert_eq!(owes, 0, "{worker} owes shards and was let go");
+                    assert_eq!(owes, 0, "{worker} was released with outstanding shards");
                 }
                 self.bury(*worker);
             }
         }
     }
 
-    /// A job fails for a shard that failed three times, or was alone with the last of at least three workers.
+    /// Asserts that a job failure is justified: the shard failed three times, or it lost at least three workers and was
+    /// the last one's only shard.
     fn justified(&self, event: &Event, shard: &(Stage, u32), message: &str) {
         match event {
             Event::ShardFailed { stage, shard: failed, .. } => {
                 assert_eq!(*shard, (stage.clone(), *failed));
-                assert_eq!(self.last_failures, 3, "{shard:?} given up: {message}");
+                assert_eq!(self.last_failures, 3, "{shard:?} failed the job: {message}");
             }
             Event::WorkerLost { .. } | Event::WorkerJoined { .. } | Event::Tick => {
                 let [(stage, alone, losses)] = self.last_loss.as_slice() else {
-                    panic!("{message}: the worker owed {:?}", self.last_loss)
+                    panic!("{message}: the worker's outstanding shards were {:?}", self.last_loss)
                 };
                 assert_eq!(*shard, (stage.clone(), *alone));
-                assert!(*losses >= 3, "{shard:?} given up after {losses} losses: {message}");
+                assert!(*losses >= 3, "{shard:?} failed the job after {losses} losses: {message}");
             }
             _ => panic!("{message} after {event:?}"),
         }
     }
 
     fn lives(&self, worker: WorkerId) {
-        assert!(self.alive.contains(&worker), "a command for {worker}, who is gone");
+        assert!(self.alive.contains(&worker), "a command was sent to lost worker {worker}");
     }
 
     fn ends(&mut self, job: &JobId) {
@@ -350,8 +353,8 @@ impl Model {
 
     fn compute(&mut self, owner: (WorkerId, Token), stage: &Stage, step: Step, ranges: &[Range<u32>], event: &Event) {
         let fresh = matches!(event, Event::StepReady { stage: of, .. } if of == stage);
-        let open = self.stages.get_mut(stage).expect("rises has looked");
-        assert!(open.members.contains(&owner.0), "{} does not know {stage}", owner.0);
+        let open = self.stages.get_mut(stage).expect("the stage was checked to be open");
+        assert!(open.members.contains(&owner.0), "{} has not opened {stage}", owner.0);
         let current = open.step.as_mut().expect("a step is open");
         assert!(current.step == step && !current.complete);
         let owed = |owners: &Vec<(WorkerId, Token)>| owners.iter().any(|of| of.0 == owner.0);
@@ -359,7 +362,7 @@ impl Model {
         let mut last = None;
         for range in ranges {
             assert!(range.start < range.end && range.end <= open.plan.shards, "{range:?}");
-            assert!(last.is_none_or(|end| end < range.start), "{ranges:?} do not rise or touch");
+            assert!(last.is_none_or(|end| end < range.start), "{ranges:?} are not ascending and non-adjacent");
             last = Some(range.end);
             if fresh {
                 let cut = |at: &u32| *at == open.plan.shards || *at == 0 || open.plan.boundaries.contains(at);
@@ -367,10 +370,10 @@ impl Model {
             }
             for shard in range.clone() {
                 let shard = shard as usize;
-                assert_eq!(current.counts[shard], 0, "shard {shard} is in and was ordered again");
+                assert_eq!(current.counts[shard], 0, "shard {shard} was assigned although it is already covered");
                 let owners = &mut current.owners[shard];
                 if !owners.is_empty() {
-                    assert!(*event == Event::Tick && idle && owners.len() == 1, "shard {shard} is owed by {owners:?} already");
+                    assert!(*event == Event::Tick && idle && owners.len() == 1, "shard {shard} is already leased to {owners:?}");
                 }
                 owners.push(owner);
             }
@@ -394,13 +397,14 @@ impl Model {
             current.failures[shard] = 0;
             current.losses[shard] = 0;
             assert_eq!(current.counts[shard], 1, "shard {shard} counted twice");
-            assert!(current.owners[shard].contains(&(*worker, *token)), "shard {shard} from somebody else");
+            assert!(current.owners[shard].contains(&(*worker, *token)), "shard {shard} was accepted from a worker without a lease");
         }
     }
 
-    /// A block that its own sender owed, refused since it overlaps: the rest is nobody's until ordered again.
+    /// Handles a rejected block. If it was leased to its sender and overlaps covered shards, its other shards become
+    /// unassigned.
     fn refused(&mut self, event: &Event, worker: WorkerId, stage: &Stage, block: sheaf_cluster::Block) {
-        let Event::BlockArrived { token, step: at, .. } = event else { panic!("refused after {event:?}") };
+        let Event::BlockArrived { token, step: at, .. } = event else { panic!("rejected after {event:?}") };
         let Some(open) = self.stages.get(stage) else { return };
         let Some(step) = open.step.as_ref().filter(|step| step.step == *at) else { return };
         let range = block.range(open.plan.shards);
@@ -411,13 +415,14 @@ impl Model {
         }
     }
 
-    /// Every shard of every step under way is in, owed by somebody who lives, or waits for somebody to come.
+    /// Asserts that every shard of every running step is covered, leased to a live worker, or waiting for a valid
+    /// reason.
     fn whole(&self, engine: &Engine) {
         let holding = self.jobs.values().filter(|job| **job == Job::Running).count();
         assert!(holding <= self.max_running);
         assert_eq!(engine.stages().len(), self.stages.len());
         for (stage, open) in &self.stages {
-            let progress = engine.progress(stage).expect("the engine knows the open stages");
+            let progress = engine.progress(stage).expect("the scheduler tracks every open stage");
             let Some(step) = &open.step else { continue };
             let covered = step.counts.iter().sum::<u32>();
             let pairs = step.counts.iter().zip(&step.owners);
@@ -425,7 +430,8 @@ impl Model {
             assert_eq!((progress.covered, progress.waiting as usize), (covered, nobody), "{stage} step {}", step.step);
             assert_eq!(step.complete, covered == open.plan.shards, "{stage}");
             if nobody > 0 {
-                // Or for somebody who is kept for a suspect, or since all who could be kept for one read ahead.
+                // Shards may wait only if a worker is reserved for a suspect shard, all candidates are preloading, or
+                // no worker accepts leases.
                 let kept = engine.workers().iter().any(|worker| worker.reserved.is_some());
                 let excused = kept || self.all_read_ahead(open, engine) || self.taking_leases().is_empty();
                 assert!(excused, "shards of {stage} wait while workers are idle");
@@ -433,7 +439,7 @@ impl Model {
         }
     }
 
-    /// Whether everybody who may be given a suspect of this stage reads what it would take over in some stage.
+    /// Returns whether every worker that could run a suspect shard of this stage is preloading shards for some stage.
     fn all_read_ahead(&self, open: &StageModel, engine: &Engine) -> bool {
         let status = engine.workers();
         let reads = |worker: &WorkerId| {
@@ -442,7 +448,7 @@ impl Model {
         };
         let ready = |worker: &WorkerId| open.openings.get(worker).is_none_or(|opening| !opening.late);
         let members: Vec<WorkerId> = self.taking_leases().into_iter().filter(|worker| open.members.contains(worker)).collect();
-        // As long as nobody is ready everybody counts.
+        // If no member is ready, all members are candidates.
         let nobody_is_ready = !members.iter().any(ready);
         let mut candidates = members.iter().filter(|worker| nobody_is_ready || ready(worker)).peekable();
         candidates.peek().is_some() && candidates.all(reads)

@@ -1,5 +1,7 @@
-//! What a profile finds in one more pass over numbers, dates and times, made only where it is asked for: histograms, weighted
-//! moments, columns that part the classes of the target, and times after that of their row.
+//! Optional profiling pass over numeric, date and timestamp columns.
+//!
+//! It computes histograms and weighted moments, and detects two kinds of leakage: columns that perfectly separate the
+//! target's classes, and timestamps later than the row's own time. The pass runs only if one of these is needed.
 
 use std::collections::BTreeMap;
 
@@ -18,30 +20,31 @@ use crate::features::kinds::numbers;
 use crate::features::{FitError, Type};
 use crate::view::reading;
 
-/// Classes of few rows lie apart by chance: it is told where that is less likely than this.
+/// Significance level for perfect class separation, which small classes can show by chance.
 const BY_CHANCE: f64 = 1e-4;
 const DAY_NS: f64 = 86_400e9;
 
 /// A column's name and type.
 type Typed = (String, Type);
 
-/// Where the finite values of a column lie, as `numpy.histogram` has it.
+/// Histogram of a column's finite values, with the conventions of `numpy.histogram`.
 #[derive(Debug, Clone, Serialize)]
 pub struct Histogram {
     /// The column.
     pub column: String,
-    /// Ends of equal bins from the least value to the largest. A bin holds its lower end, the last one both.
+    /// Edges of equal-width bins from the minimum to the maximum. Bins include their lower edge, and the last bin also
+    /// includes its upper edge.
     pub edges: Vec<f64>,
-    /// Rows of each bin, or their weight.
+    /// Row count or total weight of each bin.
     pub counts: Vec<f64>,
 }
 
-/// The finite values of a column, each as often as its row weighs.
+/// Weighted mean and variance of a column's finite values.
 #[derive(Debug, Clone, Serialize)]
 pub struct Weighted {
     /// The column.
     pub column: String,
-    /// Sum of their weights.
+    /// Sum of the weights.
     pub weight: f64,
     /// Mean.
     pub mean: f64,
@@ -50,7 +53,7 @@ pub struct Weighted {
 }
 
 impl Histogram {
-    /// Without rows yet; `None` for a column without values. A constant has one bin.
+    /// Creates an empty histogram, or returns `None` if the column has no values. A constant column gets one bin.
     fn of(profile: &ColumnProfile, bins: u16) -> Option<Self> {
         let known = profile.numbers.as_ref()?;
         let (low, high) = (known.min?, known.max?);
@@ -66,7 +69,7 @@ impl Histogram {
     }
 }
 
-/// The values of a column in the rows of one class.
+/// The range of a column's values within one class.
 #[derive(Clone, Copy)]
 struct Span {
     rows: f64,
@@ -76,14 +79,14 @@ struct Span {
 
 const NO_SPAN: Span = Span { rows: 0.0, low: f64::INFINITY, high: f64::NEG_INFINITY };
 
-/// What the rows of a batch have beside a column; empty where it is not asked for.
+/// Per-row class, weight and time of a batch. Each is empty if it is not needed.
 struct Beside {
     classes: Vec<Option<usize>>,
     weights: Vec<f64>,
     times: Option<(Vec<f64>, Type)>,
 }
 
-/// What is known of a column so far.
+/// Running statistics of one column.
 struct Found<'a> {
     column: &'a Typed,
     histogram: Option<Histogram>,
@@ -108,13 +111,15 @@ impl Found<'_> {
                 *span = Span { rows: span.rows + 1.0, low: span.low.min(x), high: span.high.max(x) };
             }
             if let Some((times, of_row)) = times {
-                // Beside a date a time counts as its day.
+                // A timestamp is truncated to its day when compared with a date.
                 self.later += u64::from(if ty == *of_row { x > times[row] } else { day(x, ty) > day(times[row], *of_row) });
             }
         }
     }
 
-    /// Whether every class has a range of values to itself, and hardly by chance: of the n! orders of the rows k! · Π nᵢ! do so.
+    /// Returns whether the classes occupy disjoint value ranges, and this is unlikely to be chance.
+    ///
+    /// Of the `n!` orderings of the rows, `k! * n_1! * ... * n_k!` separate the `k` classes.
     fn parts_classes(&self) -> bool {
         let mut spans = self.spans.clone();
         spans.sort_by(|a, b| a.low.total_cmp(&b.low));
@@ -125,14 +130,15 @@ impl Found<'_> {
             && parting - orders(spans.iter().map(|span| span.rows).sum::<f64>()) < ln(BY_CHANCE)
     }
 
+    /// Adds the column's histogram, weighted moments and warnings to `out`.
     fn tell(self, asked: &Asked, time: Option<&Typed>, out: &mut Described) {
         let (name, ty) = self.column;
         let is_told = out.target.iter().any(|told| told.column == *name && told.share >= KNOWS);
         if let Some(target) = asked.target.as_ref().filter(|target| *target != name && !is_told && self.parts_classes()) {
-            out.warnings.push(format!("`{name}` alone tells the classes of `{target}` apart: is it known before the answer is?"));
+            out.warnings.push(format!("`{name}` alone separates the classes of `{target}`: possible target leakage"));
         }
         if let Some((time, _)) = time.filter(|_| self.later > 0 && asked.target.as_ref() != Some(name)) {
-            out.warnings.push(format!("`{name}` is after `{time}` in {} of {} rows: was it known then?", self.later, out.rows));
+            out.warnings.push(format!("`{name}` is after `{time}` in {} of {} rows: possible leakage from the future", self.later, out.rows));
         }
         let Tally { weight, mean, deviation } = self.tally;
         if weight > 0.0 && !is_time(*ty) && asked.weight.as_ref() != Some(name) {
@@ -143,7 +149,7 @@ impl Found<'_> {
 }
 
 impl Rows<'_> {
-    /// Adds what is asked for to a profile; where nothing is, no row is read.
+    /// Runs the extra pass and adds its results to `out`. Reads no rows if none of its analyses apply.
     pub(super) async fn closer(&self, asked: &Asked, typed: &[Typed], out: &mut Described) -> Result<(), DataError> {
         let weight = named(typed, asked.weight.as_deref(), Type::is_number, "numbers")?;
         let of_job = typed.iter().find(|(name, ty)| self.job.columns.time.as_ref() == Some(name) && is_time(*ty));
@@ -190,15 +196,16 @@ fn day(time: f64, ty: Type) -> f64 {
     if ty == Type::Date { time } else { (time / DAY_NS).floor() }
 }
 
-/// The column of a name, if one is given; it must hold `what`.
+/// Looks up the column `name`, if given, and checks its type with `fits`. `what` describes the expected type in the
+/// error.
 fn named<'a>(typed: &'a [Typed], name: Option<&str>, fits: fn(Type) -> bool, what: &str) -> Result<Option<&'a Typed>, DataError> {
     let Some(name) = name else { return Ok(None) };
     let message = match typed.iter().find(|(known, _)| known == name) {
         Some(column) if fits(column.1) => return Ok(Some(column)),
-        Some((_, ty)) => format!("`{name}` is {}, and {what} are needed: cast it in a SELECT", ty.name()),
+        Some((_, ty)) => format!("`{name}` has type {}, but must contain {what}; cast it in a SELECT", ty.name()),
         None => {
             let hint = meant(name, typed.iter().map(|(known, _)| known.as_str()), "there are:");
-            format!("there is no column `{name}`: {hint}")
+            format!("unknown column `{name}`: {hint}")
         }
     };
     Err(DataError::input("profile", message))
@@ -221,7 +228,8 @@ fn weights_of(batch: &RecordBatch, column: &Typed) -> Result<Vec<f64>, DataError
     Err(DataError::input("profile", message))
 }
 
-/// The class of each row that has one, numbered as they are `met`.
+/// Returns the class index of each row, or `None` where the target is missing. Classes are numbered in order of first
+/// appearance.
 fn classes_of(batch: &RecordBatch, target: &Typed, met: &mut BTreeMap<Vec<u8>, usize>) -> Result<Vec<Option<usize>>, FitError> {
     let (codes, values) = distinct_texts(&array_of(batch, target)?, target.1)?;
     let mut places: Vec<Option<usize>> = vec![None; values.len()];

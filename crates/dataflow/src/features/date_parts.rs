@@ -1,4 +1,4 @@
-//! Calendar parts of dates and timestamps (proleptic Gregorian) as whole numbers.
+//! Extraction of date parts (year, month, hour, ...) from dates and timestamps, in the proleptic Gregorian calendar.
 
 use std::sync::Arc;
 
@@ -12,13 +12,13 @@ use crate::features::kinds::Type;
 const NS_PER_S: i64 = 1_000_000_000;
 const NS_PER_DAY: i64 = 86_400 * NS_PER_S;
 
-/// Days since 1970-01-01 and nanoseconds of the day, for times before 1970 too.
+/// Splits a timestamp into days since 1970-01-01 and nanoseconds since midnight. Also correct before 1970.
 pub(crate) fn split_ns(ns: i64) -> (i64, i64) {
     (ns.div_euclid(NS_PER_DAY), ns.rem_euclid(NS_PER_DAY))
 }
 
-/// (year, month, day) of days since 1970-01-01 (Howard Hinnant, "chrono-compatible low-level date
-/// algorithms", `civil_from_days`).
+/// Converts days since 1970-01-01 to `(year, month, day)`, using `civil_from_days` from Howard Hinnant's
+/// "chrono-compatible low-level date algorithms".
 pub(crate) fn civil(days: i64) -> (i64, i64, i64) {
     let shifted = days + 719_468;
     let era = shifted.div_euclid(146_097);
@@ -31,12 +31,12 @@ pub(crate) fn civil(days: i64) -> (i64, i64, i64) {
     (year_of_era + era * 400 + i64::from(month <= 2), month, day)
 }
 
-/// Monday 0 to Sunday 6 (1970-01-01 was a Thursday).
+/// Returns the weekday, from Monday (0) to Sunday (6). 1970-01-01 was a Thursday.
 fn day_of_week(days: i64) -> i64 {
     (days + 3).rem_euclid(7)
 }
 
-/// 1 to 366.
+/// Returns the day of the year, from 1 to 366.
 fn day_of_year(days: i64) -> i64 {
     let (year, month, day) = civil(days);
     let leap = (year % 4 == 0 && year % 100 != 0) || year % 400 == 0;
@@ -44,7 +44,7 @@ fn day_of_year(days: i64) -> i64 {
     BEFORE[(month - 1) as usize] + day + i64::from(leap && month > 2)
 }
 
-/// ISO 8601: weeks begin on Mondays, and the first is the one with the year's first Thursday.
+/// Returns the ISO 8601 week number. Weeks begin on Monday, and week 1 contains the year's first Thursday.
 fn week(days: i64) -> i64 {
     (day_of_year(days + 3 - day_of_week(days)) - 1) / 7 + 1
 }
@@ -62,11 +62,11 @@ fn part_of(part: DatePart, days: i64, of_day: i64) -> i32 {
         DatePart::Week => week(days),
         DatePart::Quarter => (civil(days).1 + 2) / 3,
     };
-    // The largest is a year: at most 5,881,580 for 32-bit days.
+    // The largest possible value is a year, at most 5,881,580 for 32-bit days, so the cast is lossless.
     value as i32
 }
 
-/// The part of every row, timestamps by the clock of a zone; null stays null.
+/// Extracts `part` from every row. Timestamps are converted to local time in `zone` first. Nulls stay null.
 pub(crate) fn extract(array: &ArrayRef, ty: Type, part: DatePart, zone: Option<Zone>) -> ArrayRef {
     let out: Int32Array = if ty == Type::Date {
         array.as_primitive::<Date32Type>().iter().map(|v| v.map(|d| part_of(part, i64::from(d), 0))).collect()
@@ -77,7 +77,7 @@ pub(crate) fn extract(array: &ArrayRef, ty: Type, part: DatePart, zone: Option<Z
     Arc::new(out)
 }
 
-/// Days since 1970-01-01 and nanoseconds of the day, as a clock there shows them.
+/// Returns the days since 1970-01-01 and the nanoseconds since midnight in the local time of `zone`.
 fn clock(ns: i64, zone: Option<Zone>) -> (i64, i64) {
     let (days, of_day) = split_ns(ns);
     let ahead = zone.map_or(0, |zone| i64::from(zone.ahead(ns.div_euclid(NS_PER_S))));

@@ -1,4 +1,5 @@
-//! The distinct canonical texts of a column: text is made once per value instead of once per row.
+//! Dictionary encoding of a column by canonical string, so that each distinct value is formatted once instead of once
+//! per row.
 
 use arrow::array::{Array, ArrayRef, AsArray, UInt32Array};
 use arrow::compute::take;
@@ -10,11 +11,11 @@ use crate::features::FitError;
 use crate::features::kinds::Type;
 use crate::features::render::each_text;
 
-/// The code of every row, and the values of the codes.
+/// The dictionary code of every row, and the string of every code.
 type Coded = (Vec<u32>, Vec<Box<[u8]>>);
 
-/// The text of every row as an index into the texts; [`NULL`] is a missing value. Values that differ and have one
-/// text (0 and −0) stand as two.
+/// Dictionary-encodes a column. Missing values get the code [`NULL`]. Different values with the same string (0 and -0)
+/// get separate codes.
 pub(crate) fn distinct_texts(array: &ArrayRef, ty: Type) -> Result<Coded, FitError> {
     let (mut codes, firsts) = match ty {
         Type::Text => {
@@ -41,7 +42,7 @@ pub(crate) fn distinct_texts(array: &ArrayRef, ty: Type) -> Result<Coded, FitErr
     let made = |source| FitError::Arrow { what: "pick distinct values".into(), source };
     let picked = take(array, &UInt32Array::from(firsts), None).map_err(made)?;
     let mut values: Vec<Box<[u8]>> = Vec::with_capacity(picked.len());
-    // A NaN is a value of the array and a missing text.
+    // NaN is non-null in the array, but counts as a missing value.
     let mut present = Vec::with_capacity(picked.len());
     each_text(&picked, ty, |_, text| {
         present.push(text.is_some());
@@ -54,7 +55,8 @@ pub(crate) fn distinct_texts(array: &ArrayRef, ty: Type) -> Result<Coded, FitErr
     Ok((codes, values))
 }
 
-/// Numbers distinct values in the order in which they come: the code of every row and the first row of every code.
+/// Assigns codes to distinct values in order of first appearance. Returns the code of every row and the first row of
+/// every code.
 fn number<'a>(array: &ArrayRef, value: impl Fn(usize) -> &'a [u8]) -> (Vec<u32>, Vec<u32>) {
     let (mut known, mut firsts) = (Lexicon::default(), Vec::new());
     let mut codes = Vec::with_capacity(array.len());

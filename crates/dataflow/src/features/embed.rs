@@ -1,4 +1,4 @@
-//! Texts as the mean of their words' vectors.
+//! Text embedding: represents a string as the mean of its word vectors.
 
 use arrow::array::ArrayRef;
 use sheaf_job::features::op::Embed;
@@ -9,7 +9,7 @@ use crate::features::render::each_text;
 use crate::features::run::Values;
 use crate::features::{FitError, Type};
 
-/// Looks up the vectors of words.
+/// Looks up and averages word vectors.
 pub(crate) struct Embedder {
     embed: Embed,
     analyzer: Analyzer,
@@ -20,7 +20,7 @@ impl Embedder {
         let refused = |what: String| FitError::Data(format!("column `{}`: {what}", embed.column));
         let (size, columns) = (embed.vectors.size(), embed.outputs.len());
         if size != columns && !embed.vectors.words().is_empty() {
-            return Err(refused(format!("vectors of {size} numbers for {columns} columns; the pipeline was changed or damaged")));
+            return Err(refused(format!("the word vectors have {size} dimensions, but there are {columns} output columns; the pipeline is corrupt or was modified")));
         }
         let analyzer = Analyzer::new(&embed.analysis).map_err(refused)?;
         Ok(Self { embed, analyzer })
@@ -30,7 +30,7 @@ impl Embedder {
         &self.embed.column
     }
 
-    /// The columns that are made, with their names.
+    /// Returns the named output columns, one per dimension.
     pub(crate) fn encode(&self, array: &ArrayRef, ty: Type) -> Vec<(String, Values)> {
         let Embed { vectors, outputs, .. } = &self.embed;
         let mut columns = vec![vec![0.0_f64; array.len()]; outputs.len()];

@@ -1,5 +1,7 @@
-//! Row-wise SQL expressions: planned once against the types of the columns they read, evaluated batch
-//! by batch. Anything whose value depends on other rows, on time or on chance is refused.
+//! Row-wise SQL expressions for feature steps and checks, planned and evaluated with DataFusion.
+//!
+//! An expression is planned once against its input column types and evaluated batch by batch. Aggregates, window
+//! functions, subqueries, and time-dependent or volatile functions are rejected.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -25,10 +27,10 @@ use crate::sql::plan_expression;
 use crate::stores::{StoreOptions, Stores};
 use crate::types::UTC;
 
-/// Longest expression in bytes: deeper ones are refused before they are parsed.
+/// Maximum length of an expression in bytes. Longer ones are rejected before parsing.
 const LONGEST: usize = 64 * 1024;
 
-/// Plans expressions before there are rows, without any store.
+/// Plans expressions from column types alone, without access to data.
 pub(crate) struct Planning;
 
 impl Sql for Planning {
@@ -43,7 +45,7 @@ impl Sql for Planning {
     }
 }
 
-/// An expression ready to run.
+/// A compiled expression, ready to evaluate.
 pub(crate) struct Compiled {
     text: String,
     schema: SchemaRef,
@@ -51,7 +53,7 @@ pub(crate) struct Compiled {
     ty: Type,
 }
 
-/// Plans `sql` over the readable `columns` to learn what it reads and gives.
+/// Plans `sql` over `columns` and returns the columns and parameters that it reads, and its result type.
 pub(crate) fn plan(
     session: &SessionContext,
     path: &str,
@@ -74,7 +76,7 @@ pub(crate) fn plan(
     let physical = lower(session, expr, &schema).map_err(|e| planning(path, sql, &e, columns))?;
     let data_type = physical.data_type(&schema).map_err(|e| planning(path, sql, &e, columns))?;
     let ty = Type::of(&data_type).ok_or_else(|| {
-        JobError::at(path, format!("`{sql}` gives {}, which features cannot use", type_name(&data_type)))
+        JobError::at(path, format!("`{sql}` has type {}, which is not supported for features", type_name(&data_type)))
             .hint("cast it: CAST(… AS DOUBLE), CAST(… AS VARCHAR)")
     })?;
     Ok(Expression { reads, params: used, ty })
@@ -96,7 +98,8 @@ pub(crate) fn compile(
 }
 
 impl Compiled {
-    /// Values for `rows` rows of the columns it was compiled over, in that order.
+    /// Evaluates the expression over `rows` rows. `arrays` must be in the order of the columns that it was compiled
+    /// for.
     pub(crate) fn evaluate(&self, arrays: Vec<ArrayRef>, rows: usize) -> Result<ArrayRef, FitError> {
         let failed = |source| FitError::Expression { expression: self.text.clone(), source: Box::new(source) };
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
@@ -111,7 +114,8 @@ fn schema_of(columns: &[(String, Type)]) -> SchemaRef {
     Arc::new(Schema::new(columns.iter().map(|(n, t)| Field::new(n, t.arrow(), true)).collect::<Vec<_>>()))
 }
 
-/// Parses, refuses what is not row-wise, and puts parameters in as values.
+/// Parses `sql`, rejects anything that is not row-wise, and substitutes parameter values. Also returns the names of the
+/// parameters used.
 fn bind(
     session: &SessionContext,
     path: &str,
@@ -165,13 +169,13 @@ fn substitute(
         None => Ok((bound, used)),
         Some(name) => {
             let known = listed(params.keys().map(String::as_str));
-            let known = if known.is_empty() { "the job declares none".to_string() } else { format!("known: {known}") };
-            Err(JobError::at(path, format!("parameter `${name}` is not known, or is no value of its type")).hint(known))
+            let known = if known.is_empty() { "the job declares none".to_string() } else { format!("known parameters: {known}") };
+            Err(JobError::at(path, format!("parameter `${name}` is unknown, or its value is invalid for its type")).hint(known))
         }
     }
 }
 
-/// Why an expression is not row-wise, and what to do.
+/// Returns an error message and a hint if `expr` is not deterministic and row-wise.
 fn refusal(expr: &Expr) -> Option<(String, &'static str)> {
     let row_wise = "a feature expression sees one row at a time; compute it in `prepare`";
     let clock = "use the parameter $now, which is pinned when the job is accepted, or compute it in `prepare`";
@@ -182,7 +186,7 @@ fn refusal(expr: &Expr) -> Option<(String, &'static str)> {
             Some(("subquery in a feature expression".into(), row_wise))
         }
         Expr::Unnest(_) => Some(("unnest in a feature expression".into(), row_wise)),
-        // The session pins the clock, but each process has another session.
+        // Each session fixes the current time, but every process has its own session.
         Expr::ScalarFunction(f) if CLOCK.contains(&f.func.name()) => {
             Some((format!("`{}()` in a feature expression", f.func.name()), clock))
         }
@@ -190,7 +194,7 @@ fn refusal(expr: &Expr) -> Option<(String, &'static str)> {
             Volatility::Immutable => None,
             Volatility::Stable => Some((format!("`{}` depends on when it runs", f.func.name()), clock)),
             Volatility::Volatile => {
-                Some((format!("`{}` gives another value each time", f.func.name()), "remove it: a model must be reproducible"))
+                Some((format!("`{}` is nondeterministic", f.func.name()), "remove it: a model must be reproducible"))
             }
         },
         _ => None,
@@ -201,7 +205,7 @@ fn lower(session: &SessionContext, expr: Expr, schema: &SchemaRef) -> Result<Arc
     session.create_physical_expr(expr, &DFSchema::try_from(Arc::clone(schema))?)
 }
 
-/// DataFusion's words, without its prefixes and stack, at our place.
+/// Converts a DataFusion error to a job error at `path`, without the backtrace.
 fn planning(path: &str, sql: &str, error: &DataFusionError, columns: &[(String, Type)]) -> JobError {
     let names = columns.iter().map(|(n, _)| n.as_str());
     if let DataFusionError::SchemaError(schema, _) = error.find_root()
@@ -211,7 +215,7 @@ fn planning(path: &str, sql: &str, error: &DataFusionError, columns: &[(String, 
         return out.of_kind(sheaf_job::ErrorKind::UnknownColumn(field.name.clone())).hint(meant(
             &field.name,
             names,
-            "columns here:",
+            "available columns:",
         ));
     }
     let text = error.strip_backtrace();
@@ -219,7 +223,7 @@ fn planning(path: &str, sql: &str, error: &DataFusionError, columns: &[(String, 
     JobError::at(path, format!("`{sql}` cannot be planned: {text}"))
 }
 
-/// A parameter as SQL value; `None` for a date or time that does not parse.
+/// Converts a parameter to a scalar. Returns `None` for a date or timestamp that does not parse.
 fn literal(param: &Param) -> Option<ScalarValue> {
     Some(match param {
         Param::Bool(v) => ScalarValue::Boolean(Some(*v)),
@@ -238,19 +242,19 @@ fn literal(param: &Param) -> Option<ScalarValue> {
     })
 }
 
-/// The session that static validation plans with: that of the one session builder, without any store.
+/// Returns the shared session for static validation. It has the standard configuration and no object stores.
 pub(crate) fn planning_session() -> SessionContext {
     static SESSION: LazyLock<SessionContext> = LazyLock::new(|| {
-        create_session(&Stores::new(StoreOptions::default()).expect("no store is configured, so none can be wrong"), 0)
+        create_session(&Stores::new(StoreOptions::default()).expect("the default store options are valid"), 0)
     });
     SESSION.clone()
 }
 
-/// Columns that a condition reads.
+/// Returns the columns that a predicate reads.
 pub(crate) fn mentioned(sql: &str, columns: &[(String, Type)], params: &BTreeMap<String, Param>) -> Vec<String> {
     match plan(&planning_session(), "where", sql, columns, params) {
         Ok(planned) => planned.reads,
-        // What cannot be planned is refused when it is compiled.
+        // The planning error is reported when the predicate is compiled.
         Err(_) => Vec::new(),
     }
 }

@@ -7,13 +7,15 @@ use sheaf_learn::murmur3::Prefix;
 use crate::features::kinds::Type;
 use crate::features::render::each_text;
 
-/// Rows that are hashed together: their cells stay in the cache from column to column.
+/// Number of rows hashed per block, chosen so that the block's entries stay in the CPU cache across columns.
 const BLOCK: usize = 512;
 
-/// Row `i` has entries `offsets[i]..offsets[i + 1]` of (slot, value), slots ascending; values that
-/// cancel out leave no entry.
+/// Hashes `columns` into a sparse matrix in CSR form.
+///
+/// Row `i` has the `(bucket, value)` entries `offsets[i]..offsets[i + 1]`, sorted by bucket. Values that cancel out
+/// leave no entry.
 pub(crate) fn apply(step: &Hashed, columns: &[(ArrayRef, Type)], rows: usize) -> (Vec<u32>, Vec<(u32, f32)>) {
-    // A place for each column in every row, filled from the front.
+    // Scratch space for one entry per column in each row, filled from the front.
     let room = columns.len();
     let mut cells = vec![(0, 0.0); rows.min(BLOCK) * room];
     let prefixes: Vec<Prefix> = step.columns.iter().map(|name| Prefix::new(format!("{name}=").as_bytes())).collect();
@@ -39,11 +41,11 @@ pub(crate) fn apply(step: &Hashed, columns: &[(ArrayRef, Type)], rows: usize) ->
     (offsets, entries)
 }
 
-/// Adds a row's cells, of which several may have one slot.
+/// Appends one row's entries, sorted by bucket, summing those that share a bucket and dropping zeros.
 pub(super) fn append(cells: &mut [(u32, f32)], entries: &mut Vec<(u32, f32)>) {
     cells.sort_unstable_by_key(|(slot, _)| *slot);
     for chunk in cells.chunk_by(|a, b| a.0 == b.0) {
-        // Small whole numbers: the sum is exact in any order.
+        // The values are small integers, so the sum is exact in any order.
         let sum: f32 = chunk.iter().map(|(_, v)| v).sum();
         if sum != 0.0 {
             entries.push((chunk[0].0, sum));

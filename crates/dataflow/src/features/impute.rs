@@ -1,4 +1,4 @@
-//! Missing values (null and NaN) replaced, and noted.
+//! Imputation of missing values (null and NaN), and missing-value indicators.
 
 use std::sync::Arc;
 
@@ -22,12 +22,12 @@ pub(crate) fn apply(array: &ArrayRef, from: Type, fill: &Fill) -> Result<ArrayRe
     zip(&missing(array, from), &Scalar::new(value), array).map_err(made)
 }
 
-/// 1 where a value is missing.
+/// Returns an indicator column that is 1 where a value is missing and 0 elsewhere.
 pub(crate) fn indicate(array: &ArrayRef, from: Type) -> ArrayRef {
     Arc::new(Int64Array::from_iter_values(missing(array, from).values().iter().map(i64::from)))
 }
 
 fn unreadable(fill: &Fill) -> FitError {
     let (column, value, ty) = (&fill.column, &fill.value, fill.data_type.name());
-    FitError::Data(format!("impute `{column}`: the value `{value}` is no {ty}; the pipeline was changed or damaged"))
+    FitError::Data(format!("impute `{column}`: `{value}` is not a valid {ty}; the pipeline is corrupt or was modified"))
 }

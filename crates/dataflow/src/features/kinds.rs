@@ -1,5 +1,7 @@
-//! Values of the column types that features know. They are cast to the recorded type before anything reads them, so that
-//! scoring sees what training saw.
+//! Type conversions for feature columns.
+//!
+//! Columns are cast to the type recorded in training before any step reads them, so that scoring sees the same values
+//! as training.
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use arrow::datatypes::{
@@ -11,26 +13,26 @@ pub(crate) use sheaf_job::features::{Type, type_name};
 use crate::convert::{convert, default_spelling};
 use crate::features::FitError;
 
-/// Converts a column to the type that was recorded in training. Times outside the range of nanoseconds become its
-/// first or last time; steps that take times apart reject those ([`beyond`]).
+/// Converts a column to the type that was recorded in training. Timestamps outside the nanosecond range saturate. Steps
+/// that need exact times reject those with [`check_timestamp_range`].
 pub(crate) fn cast_to(column: &str, array: &ArrayRef, to: Type) -> Result<ArrayRef, FitError> {
     convert(column, array, &to.arrow(), &default_spelling()).map_err(|error| FitError::Data(error.to_string()))
 }
 
-/// An error if a column has times that stand for others beyond them.
+/// Returns an error if a timestamp column contains saturated (out-of-range) values.
 pub(crate) fn beyond(column: &str, array: &ArrayRef, ty: Type) -> Result<(), FitError> {
     let ends = [i64::MIN, i64::MAX];
     if ty == Type::Timestamp && array.as_primitive::<TimestampNanosecondType>().iter().flatten().any(|time| ends.contains(&time))
     {
-        let remedy = "make them NULL in `prepare`, or leave the column out of `features`";
+        let remedy = "set them to NULL in `prepare`, or leave the column out of `features`";
         return Err(FitError::Data(format!(
-            "column `{column}` has times before 1678 or after 2261, which steps cannot take apart; {remedy}"
+            "column `{column}` has timestamps before 1678 or after 2261, which feature steps do not support; {remedy}"
         )));
     }
     Ok(())
 }
 
-/// Values of a number, boolean, date (days) or timestamp (ns) column as f64; a null is NaN.
+/// Converts a numeric, boolean, date (days) or timestamp (nanoseconds) column to `f64`. Nulls become NaN.
 pub(crate) fn numbers(array: &ArrayRef, ty: Type) -> Vec<f64> {
     macro_rules! primitive {
         ($t:ty) => {
@@ -56,14 +58,15 @@ pub(crate) fn numbers(array: &ArrayRef, ty: Type) -> Vec<f64> {
     }
 }
 
-/// Decimals as f64: exact for up to 15 digits, since 10^scale is exact up to 22.
+/// Converts decimals to `f64`. The result is correctly rounded for up to 15 digits, since powers of ten are exact up to
+/// 10^22.
 fn decimals(array: &ArrayRef, scale: i8) -> Vec<f64> {
     let power = (0..scale.unsigned_abs()).fold(1.0_f64, |p, _| p * 10.0);
     let value = |v: i128| if scale >= 0 { v as f64 / power } else { v as f64 * power };
     array.as_primitive::<Decimal128Type>().iter().map(|v| v.map_or(f64::NAN, value)).collect()
 }
 
-/// Null or NaN.
+/// Returns a mask of the values that are null or NaN.
 pub(crate) fn missing(array: &ArrayRef, ty: Type) -> BooleanArray {
     match ty {
         Type::Float32 => array.as_primitive::<Float32Type>().iter().map(|v| Some(v.is_none_or(f32::is_nan))).collect(),
@@ -86,7 +89,7 @@ mod tests {
         let wide: ArrayRef = Arc::new(Int64Array::from(vec![Some(1), None, Some(300)]));
         assert!(cast_to("a", &wide, Type::Int(32)).is_ok());
         let error = cast_to("a", &wide, Type::Int(8)).unwrap_err().to_string();
-        assert_eq!(error, "column `a` holds 300; the model knows integers of the type int8 there");
+        assert_eq!(error, "column `a` contains 300; the model expects integers of type int8");
         let floats: ArrayRef = Arc::new(Float64Array::from(vec![0.5, f64::NAN]));
         assert!(cast_to("a", &floats, Type::Float32).is_ok());
         let floats: ArrayRef = Arc::new(Float64Array::from(vec![0.1]));

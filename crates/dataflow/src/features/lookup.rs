@@ -1,4 +1,6 @@
-//! Categories by their canonical text: as slots that are never materialised, or as numbers.
+//! Categorical encoding: maps each category's canonical string to a one-hot index, or to a number from a lookup table.
+//!
+//! One-hot columns are stored as indices and never expanded.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -12,10 +14,10 @@ use crate::features::render::each_text;
 use crate::features::run::{Rows, Training};
 use crate::features::{FitError, Type};
 
-/// Index that means "no slot".
+/// Marks a row in which no one-hot feature is set.
 const NO_SLOT: u32 = u32::MAX;
 
-/// Looks up slots.
+/// Maps categories to one-hot indices.
 pub(crate) struct SlotLookup {
     column: String,
     strict: bool,
@@ -34,11 +36,11 @@ impl SlotLookup {
         &self.column
     }
 
-    /// Slot of every row.
+    /// Returns the one-hot index of every row.
     pub(crate) fn encode(&self, array: &ArrayRef, ty: Type) -> Result<Vec<u32>, FitError> {
         let (out, unknown) = look_up(&self.index, array, ty, NO_SLOT, NO_SLOT);
         match unknown {
-            Some((value, _)) if self.strict => Err(refused(&self.column, &value, "set `unknown: zero` to give it no slot")),
+            Some((value, _)) if self.strict => Err(refused(&self.column, &value, "set `unknown: zero` to encode it as all zeros")),
             _ => {
                 self.unknown.fetch_add(unknown.map_or(0, |(_, rows)| rows), Ordering::Relaxed);
                 Ok(out)
@@ -46,25 +48,25 @@ impl SlotLookup {
         }
     }
 
-    /// Column and rows with an unknown category so far.
+    /// Returns the column name and the number of rows with an unknown category so far.
     pub(crate) fn unknown(&self) -> (&str, u64) {
         (&self.column, self.unknown.load(Ordering::Relaxed))
     }
 }
 
-/// Looks up numbers.
+/// Maps categories to numbers, as in ordinal or target encoding.
 pub(crate) struct TableLookup {
     column: String,
     output: String,
     strict: bool,
-    /// Place of each category among the numbers.
+    /// Index of each category in `numbers`.
     index: HashMap<String, usize>,
     numbers: Numbers,
-    /// What training rows get in place of them.
+    /// For cross-fitting: the fold assignment, and the per-fold tables that training rows use instead of `numbers`.
     crossed: Option<(Parts, Vec<Numbers>)>,
 }
 
-/// Place of a category that is not among those that were learnt, and of a missing value.
+/// Sentinel indices for a category that was not seen in training, and for a missing value.
 const UNSEEN: usize = usize::MAX;
 const MISSING: usize = usize::MAX - 1;
 
@@ -91,11 +93,11 @@ impl TableLookup {
         &self.output
     }
 
-    /// Number of every row.
+    /// Returns the encoded value of every row.
     pub(crate) fn encode(&self, array: &ArrayRef, ty: Type, rows: &Rows<'_>) -> Result<Vec<f64>, FitError> {
         let (places, unknown) = look_up(&self.index, array, ty, UNSEEN, MISSING);
         if let Some((value, _)) = unknown.filter(|_| self.strict) {
-            return Err(refused(&self.column, &value, "set `unknown: missing` to have it as a missing value"));
+            return Err(refused(&self.column, &value, "set `unknown: missing` to treat it as a missing value"));
         }
         let of = |numbers: &Numbers, place: usize| {
             let number = match place {
@@ -114,7 +116,8 @@ impl TableLookup {
     }
 }
 
-/// What the index has for every row; the first category that it has not, and in how many rows it lacks one.
+/// Looks up every row in `index`. Also returns the first unknown category and the number of rows with any unknown
+/// category.
 fn look_up<T: Copy>(
     index: &HashMap<String, T>,
     array: &ArrayRef,
@@ -135,5 +138,5 @@ fn look_up<T: Copy>(
 }
 
 fn refused(column: &str, value: &str, remedy: &str) -> FitError {
-    FitError::Data(format!("column `{column}` holds the category `{value}`, which no training row has; {remedy}"))
+    FitError::Data(format!("column `{column}` contains the category `{value}`, which was not seen in training; {remedy}"))
 }

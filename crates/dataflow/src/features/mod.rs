@@ -1,5 +1,7 @@
-//! Features over rows: what fitting asks of the data, and the operations of fitted steps applied to columns. What steps there
-//! are, what they learn and what they come to is said in `sheaf_job::features`. It never reads files and never trains.
+//! Feature engineering over Arrow arrays: applies the operations of fitted feature steps to columns.
+//!
+//! The steps, their fitted state and the operations that they compile to are defined in `sheaf_job::features`. This
+//! module does not read files or train models.
 
 pub(crate) mod date_parts;
 pub(crate) mod distinct;
@@ -25,13 +27,13 @@ pub use sheaf_job::features::{FittedStep, Op, Type};
 
 use crate::error::DataError;
 
-/// Why features cannot be fitted or applied. Retrying helps with none of them.
+/// An error while fitting or applying feature steps. None of these errors is retryable.
 #[derive(Debug, thiserror::Error)]
 pub enum FitError {
     /// The job file must be changed.
     #[error(transparent)]
     Job(#[from] JobError),
-    /// The data does not fit; the message says which column and what to do.
+    /// The data is invalid. The message names the column and the fix.
     #[error("{0}")]
     Data(String),
     /// An SQL expression failed on a value.
@@ -39,23 +41,23 @@ pub enum FitError {
     Expression {
         /// The expression as written.
         expression: String,
-        /// What DataFusion says.
+        /// The DataFusion error.
         source: Box<DataFusionError>,
     },
-    /// The result of a program is not what the program writes: versions of the processes differ.
+    /// An algorithm's result could not be decoded, which indicates a version mismatch between processes.
     #[error("malformed result of `{label}`: {source}")]
     Result {
         /// Label of the request.
         label: String,
-        /// What the decoder says.
+        /// The decoding error.
         source: serde_json::Error,
     },
-    /// Columns could not be put together.
+    /// An Arrow operation failed while building columns.
     #[error("{what}: {source}")]
     Arrow {
-        /// What was being made.
+        /// Description of the failed operation.
         what: String,
-        /// What Arrow says.
+        /// The Arrow error.
         source: arrow::error::ArrowError,
     },
 }

@@ -1,4 +1,7 @@
-//! Operations on numbers, in f64; a missing value is NaN and stays one.
+//! Numeric feature transforms: scaling, binning, polynomial terms, normalization, power and quantile transforms, and
+//! projection.
+//!
+//! All arithmetic is in `f64`. Missing values are NaN and stay missing.
 
 use std::sync::Arc;
 
@@ -10,24 +13,24 @@ use crate::features::Type;
 use crate::features::kinds::numbers;
 use crate::features::run::Values;
 
-/// A column of floats.
+/// Wraps `values` as a `Float64` column.
 pub(crate) fn floats(values: Vec<f64>) -> Values {
     Values::Plain(Arc::new(Float64Array::from(values)), Type::Float64)
 }
 
-/// `(x − shift) · scale`.
+/// Computes `(x - shift) * scale`.
 pub(crate) fn affine(affine: &Affine, (array, ty): &(ArrayRef, Type)) -> Values {
     floats(numbers(array, *ty).into_iter().map(|x| (x - affine.shift) * affine.scale).collect())
 }
 
-/// How many edges lie at or below each value.
+/// Returns the bin index of each value, which is the number of edges at or below it.
 pub(crate) fn bins(bins: &Bins, (array, ty): &(ArrayRef, Type)) -> Values {
     let bin = |x: f64| (!x.is_nan()).then(|| bins.edges.partition_point(|edge| *edge <= x) as i32);
     let made: Int32Array = numbers(array, *ty).into_iter().map(bin).collect();
     Values::Plain(Arc::new(made), Type::Int(32))
 }
 
-/// Powers multiplied in the order of the factors.
+/// Computes a polynomial term by multiplying the factors' powers in order.
 pub(crate) fn product(product: &Product, inputs: &[(ArrayRef, Type)], rows: usize) -> Values {
     let mut out = vec![1.0; rows];
     for ((_, exponent), (array, ty)) in product.factors.iter().zip(inputs) {
@@ -38,7 +41,7 @@ pub(crate) fn product(product: &Product, inputs: &[(ArrayRef, Type)], rows: usiz
     floats(out)
 }
 
-/// Columns divided by the length of each row's vector.
+/// Scales each row to unit norm across the input columns.
 pub(crate) fn unit(norm: Norm, inputs: &[(ArrayRef, Type)], rows: usize) -> Vec<Values> {
     let mut columns: Vec<Vec<f64>> = inputs.iter().map(|(array, ty)| numbers(array, *ty)).collect();
     let mut lengths = vec![0.0_f64; rows];
@@ -60,15 +63,16 @@ pub(crate) fn unit(norm: Norm, inputs: &[(ArrayRef, Type)], rows: usize) -> Vec<
     columns.into_iter().map(floats).collect()
 }
 
-/// Numbers bent by a power; those that it does not take become missing.
+/// Applies a power transform (Box-Cox or Yeo-Johnson). Values outside its domain become missing.
 pub(crate) fn power(power: &Power, (array, ty): &(ArrayRef, Type)) -> Values {
     floats(numbers(array, *ty).into_iter().map(|x| power.family.apply_relative(x, power.lambda, power.origin)).collect())
 }
 
-/// Shares of normal values beyond these are as good as 0 and 1, as in scikit-learn.
+/// Probabilities are clipped to this distance from 0 and 1 before the inverse normal CDF, as in scikit-learn.
 const LEAST_SHARE: f64 = 1e-7;
 
-/// Numbers as their place between quantiles; of several equal quantiles the middle.
+/// Applies a quantile transform by interpolating between the fitted quantiles. A value equal to several quantiles maps
+/// to their midpoint.
 pub(crate) fn quantiles(quantiles: &Quantiles, (array, ty): &(ArrayRef, Type)) -> Values {
     let edges = &quantiles.edges;
     let last = edges.len().saturating_sub(1);
@@ -90,7 +94,8 @@ pub(crate) fn quantiles(quantiles: &Quantiles, (array, ty): &(ArrayRef, Type)) -
     floats(numbers(array, *ty).into_iter().map(|x| if x.is_nan() { x } else { place(x) }).collect())
 }
 
-/// Columns less their means, times a matrix, in the order of the columns. A missing value makes all of a row missing.
+/// Centers the columns and multiplies them by a matrix, summing in column order. A missing input makes all outputs of
+/// its row missing.
 pub(crate) fn project(project: &Project, inputs: &[(ArrayRef, Type)], rows: usize) -> Vec<Values> {
     let mut columns: Vec<Vec<f64>> = inputs.iter().map(|(array, ty)| numbers(array, *ty)).collect();
     for (column, mean) in columns.iter_mut().zip(&project.means) {

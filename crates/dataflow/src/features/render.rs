@@ -1,7 +1,8 @@
-//! The one canonical text of a value: categories, hashed strings and class names all use it.
-//! Integers are decimal, booleans `true` and `false`, dates `YYYY-MM-DD`, timestamps
-//! `YYYY-MM-DDTHH:MM:SS` with the digits of the fraction that are needed, floats the shortest text
-//! that reads back to the same value (whole numbers without a point).
+//! Canonical string form of a value, used for categories, feature hashing and class labels.
+//!
+//! Integers are decimal, booleans are `true` and `false`, and dates are `YYYY-MM-DD`. Timestamps are
+//! `YYYY-MM-DDTHH:MM:SS` with as many fractional digits as needed. Floats use the shortest string that round-trips,
+//! with no decimal point for integral values.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -19,12 +20,12 @@ use crate::features::kinds::{Type, numbers};
 use crate::types::UTC;
 pub(crate) use sheaf_job::features::float;
 
-/// Calls `each(row, text)` for every row; `None` is a missing value (null or NaN).
+/// Calls `each(row, string)` for every row. `None` is a missing value (null or NaN).
 pub(crate) fn each_text<'a>(array: &'a ArrayRef, ty: Type, mut each: impl FnMut(usize, Option<Cow<'a, str>>)) {
     macro_rules! integers {
         ($t:ty) => {
             for (i, v) in array.as_primitive::<$t>().iter().enumerate() {
-                // Classes are mostly single digits.
+                // Avoid allocating for single digits, which most class labels are.
                 let digit = |v: i128| usize::try_from(v).ok().and_then(|at| "0123456789".get(at..)?.get(..1));
                 each(i, v.map(|v| digit(v.into()).map_or_else(|| Cow::Owned(v.to_string()), Cow::Borrowed)));
             }
@@ -86,28 +87,28 @@ pub(crate) fn each_text<'a>(array: &'a ArrayRef, ty: Type, mut each: impl FnMut(
     }
 }
 
-/// `YYYY-MM-DD`.
+/// Formats days since the Unix epoch as `YYYY-MM-DD`.
 fn date(days: i64) -> String {
     let (year, month, day) = civil(days);
     format!("{year:04}-{month:02}-{day:02}")
 }
 
-/// `YYYY-MM-DDTHH:MM:SS` and the fraction without its trailing zeros.
+/// Formats a timestamp as `YYYY-MM-DDTHH:MM:SS`, plus the fraction without trailing zeros.
 fn timestamp(ns: i64) -> String {
     let (days, of_day) = split_ns(ns);
     let seconds = of_day / 1_000_000_000;
     let mut out = date(days);
-    write!(out, "T{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60).expect("a String takes all text");
+    write!(out, "T{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60).expect("writing to a String cannot fail");
     let fraction = of_day % 1_000_000_000;
     if fraction != 0 {
         let digits = format!("{fraction:09}");
-        write!(out, ".{}", digits.trim_end_matches('0')).expect("a String takes all text");
+        write!(out, ".{}", digits.trim_end_matches('0')).expect("writing to a String cannot fail");
     }
     out
 }
 
-/// The value of a canonical text, as an array of one; `None` if the type has no such value. Decimals
-/// have none: they become floats before anything replaces them.
+/// Parses a canonical string into an array of length one, or returns `None` if it is not a valid `ty`. Decimals are not
+/// supported, because they are converted to floats before imputation.
 pub(crate) fn one_value(text: &str, ty: Type) -> Option<ArrayRef> {
     macro_rules! number {
         ($t:ty, $n:ty) => {
@@ -127,7 +128,7 @@ pub(crate) fn one_value(text: &str, ty: Type) -> Option<ArrayRef> {
         Type::UInt(_) => number!(UInt64Type, u64),
         Type::Float32 => {
             let value = text.parse::<f64>().ok()?;
-            // Only what a 32-bit float holds exactly.
+            // Accept only values that are exactly representable as `f32`.
             let narrow = Some(value as f32).filter(|v| f64::from(*v) == value)?;
             Arc::new(PrimitiveArray::<Float32Type>::from_value(narrow, 1))
         }

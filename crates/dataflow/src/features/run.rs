@@ -1,5 +1,7 @@
-//! Fitted steps as a straight list of operations on named columns: reduced to what the wanted columns need, compiled, and run
-//! batch by batch.
+//! Execution of fitted feature steps.
+//!
+//! The steps are lowered to a flat list of operations on named columns, pruned to those that the requested outputs
+//! need, compiled, and run batch by batch.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
@@ -19,7 +21,7 @@ use crate::features::trace::Folded;
 use crate::features::words::WordCounter;
 use crate::features::{FitError, FittedStep, Type, date_parts, hash, impute, numeric, sparse_vector, vectors};
 
-/// A column between two operations.
+/// The values of an intermediate column: a plain Arrow array, one-hot indices, or sparse rows in CSR form.
 #[derive(Debug, Clone)]
 pub(crate) enum Values {
     Plain(ArrayRef, Type),
@@ -30,21 +32,21 @@ pub(crate) enum Values {
 /// Columns by name.
 pub(crate) type Columns = BTreeMap<String, Values>;
 
-/// An operation with the types of the columns that it reads. Its values depend on nothing else.
+/// An operation and its input types, which together determine how its output is computed.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Typed {
     #[serde(serialize_with = "briefly")]
     op: Op,
     reads: Vec<Type>,
-    /// Which step it is of.
+    /// Index of the step that the operation belongs to.
     #[serde(skip)]
     step: usize,
-    /// Place of the step in the job file, for messages.
+    /// Path of the step in the job file, for error messages.
     #[serde(skip)]
     place: String,
 }
 
-/// An operation as it stands in the name of every column that it makes: word vectors by their digest.
+/// Serializes an operation for the cache keys of its output columns. Word vectors are replaced by their digest.
 fn briefly<S: Serializer>(op: &Op, serializer: S) -> Result<S::Ok, S::Error> {
     match op {
         Op::Embed(embed) => {
@@ -54,14 +56,14 @@ fn briefly<S: Serializer>(op: &Op, serializer: S) -> Result<S::Ok, S::Error> {
     }
 }
 
-/// Operations of fitted steps in order, and which of them make each column.
+/// The operations of the fitted steps in order, indexed by the columns that they write.
 pub(crate) struct Lowered {
     all: Vec<Typed>,
     makers: BTreeMap<String, Vec<usize>>,
     renames: Vec<usize>,
 }
 
-/// Operations of fitted steps in order. `folded` ones are left out.
+/// Flattens fitted steps into a list of operations, omitting the `folded` ones.
 pub(crate) fn lower(steps: &[FittedStep], inputs: &[(String, Type)], folded: &Folded) -> Lowered {
     let mut types: BTreeMap<&str, Type> = inputs.iter().map(|(name, ty)| (name.as_str(), *ty)).collect();
     let (mut all, mut renames) = (Vec::new(), Vec::new());
@@ -87,7 +89,7 @@ pub(crate) fn lower(steps: &[FittedStep], inputs: &[(String, Type)], folded: &Fo
     Lowered { all, makers, renames }
 }
 
-/// The steps with no more than what `wanted` needs.
+/// Returns `steps` without the operations that the `wanted` columns do not need.
 pub(crate) fn needed(
     steps: &[FittedStep],
     inputs: &[(String, Type)],
@@ -102,8 +104,9 @@ pub(crate) fn needed(
 }
 
 impl Lowered {
-    /// The operations that `wanted` needs, and the columns that must be there at the start. Only these operations are looked
-    /// at: a view of thousands of columns asks for each of them.
+    /// Returns the operations that `wanted` depends on, and the input columns that they require.
+    ///
+    /// Only those operations are visited, because a view with thousands of columns calls this once per column.
     pub(crate) fn only(&self, wanted: impl IntoIterator<Item = String>) -> (Vec<Typed>, BTreeSet<String>) {
         let mut need = BTreeSet::new();
         let mut due: BinaryHeap<usize> = self.renames.iter().copied().collect();
@@ -121,7 +124,7 @@ impl Lowered {
                         continue;
                     }
                 }
-                // Asked for by several it is due several times.
+                // An operation with several required outputs is queued several times, but matches only once.
                 op if op.writes().into_iter().filter(|column| need.remove(*column)).count() > 0 => {}
                 _ => continue,
             }
@@ -136,35 +139,36 @@ impl Lowered {
         (kept, need)
     }
 
-    /// The last operation before one that makes a column.
+    /// Returns the last operation before index `before` that writes `column`.
     fn maker(&self, column: &str, before: usize) -> Option<usize> {
         let makers = self.makers.get(column)?;
         makers[..makers.partition_point(|maker| *maker < before)].last().copied()
     }
 }
 
-/// The rows that operations run over.
+/// Information about the rows of the batch being transformed.
 pub(crate) struct Rows<'a> {
-    /// How many.
+    /// Number of rows.
     pub count: usize,
-    /// Which of them train: these have a form of their own where an operation has learnt from the target.
+    /// The training rows, which get out-of-fold values from operations fitted on the target.
     pub training: Training<'a>,
 }
 
-/// The rows that train, among others.
+/// Identifies the training rows of a batch, for cross-fitting.
 pub(crate) struct Training<'a> {
-    /// The ids by which all rows are drawn into folds: their own, or those of their groups or times.
+    /// The ID that assigns each row to a fold: its row ID, or the ID of its group or time.
     pub ids: &'a [u128],
-    /// Whether a row is one of them.
+    /// Returns whether the row at an index is a training row.
     pub is: &'a dyn Fn(usize) -> bool,
 }
 
-/// Whether operations give training rows another form than others.
+/// Returns whether any operation is cross-fitted, and so encodes training rows differently from other rows.
 pub(crate) fn tell_training_rows(ops: &[Typed]) -> bool {
     ops.iter().any(|typed| matches!(&typed.op, Op::Table(table) if table.crossed.is_some()))
 }
 
-/// Returns the column by which cross-fitted operations draw their folds, if it is not the row id. A job has at most one.
+/// Returns the column by which cross-fitted operations assign their folds, if it is not the row ID. A job has at most
+/// one.
 pub(crate) fn cross_fitting_group(ops: &[Typed]) -> Option<&str> {
     ops.iter().find_map(|typed| match &typed.op {
         Op::Table(table) => table.crossed.as_ref()?.group.as_deref(),
@@ -172,7 +176,7 @@ pub(crate) fn cross_fitting_group(ops: &[Typed]) -> Option<&str> {
     })
 }
 
-/// An operation ready to run.
+/// A compiled operation.
 pub(crate) enum Ready {
     Sql(Compiled, SqlColumn),
     Slots(SlotLookup),
@@ -182,7 +186,7 @@ pub(crate) enum Ready {
     Plain(Op),
 }
 
-/// Compiles the operations that need it.
+/// Compiles SQL expressions and builds lookup tables. Other operations need no preparation.
 pub(crate) fn compile(ops: Vec<Typed>, session: &SessionContext) -> Result<Vec<Ready>, FitError> {
     let ready = |Typed { op, reads, place, .. }| match op {
         Op::Sql(sql) => {
@@ -200,7 +204,7 @@ pub(crate) fn compile(ops: Vec<Typed>, session: &SessionContext) -> Result<Vec<R
     ops.into_iter().map(ready).collect()
 }
 
-/// Runs the operations over columns.
+/// Applies `ops` to `columns` in order.
 pub(crate) fn run(ops: &[Ready], columns: &mut Columns, rows: &Rows<'_>) -> Result<(), FitError> {
     for op in ops {
         let (column, values) = match op {
@@ -259,7 +263,7 @@ fn run_plain(op: &Op, columns: &mut Columns, rows: usize) -> Result<(), FitError
         Op::Part { column, part, zone, output } => {
             let (array, ty) = plain(columns, column)?;
             beyond(column, &array, ty)?;
-            let unknown = |name: &String| FitError::Data(format!("`{column}`: the time zone `{name}` is not known here"));
+            let unknown = |name: &String| FitError::Data(format!("`{column}`: unknown time zone `{name}`"));
             let zone = zone.as_ref().map(|name| Zone::read(name).ok_or_else(|| unknown(name))).transpose()?;
             (output, Values::Plain(date_parts::extract(&array, ty, *part, zone), Type::Int(32)))
         }
@@ -292,21 +296,21 @@ fn run_plain(op: &Op, columns: &mut Columns, rows: usize) -> Result<(), FitError
             columns.extend(moved);
             return Ok(());
         }
-        // Compiled, and so not met here.
+        // These are compiled and handled by `run`.
         Op::Sql(_) | Op::Slots(_) | Op::Table(_) | Op::Words(_) | Op::Embed(_) => return Ok(()),
     };
     columns.insert(column.clone(), values);
     Ok(())
 }
 
-/// The values of a column that is not encoded.
+/// Returns the array and type of a column that has not been one-hot or sparse encoded.
 pub(crate) fn plain(columns: &Columns, name: &str) -> Result<(ArrayRef, Type), FitError> {
     match columns.get(name) {
         Some(Values::Plain(array, ty)) => Ok((Arc::clone(array), *ty)),
         Some(_) => {
-            Err(FitError::Data(format!("column `{name}` is read after it was encoded; the pipeline was changed or damaged")))
+            Err(FitError::Data(format!("column `{name}` is read after it was encoded; the pipeline is corrupt or was modified")))
         }
-        None => Err(FitError::Data(format!("column `{name}` is read before it is there; the pipeline was changed or damaged"))),
+        None => Err(FitError::Data(format!("column `{name}` is read before it is created; the pipeline is corrupt or was modified"))),
     }
 }
 
@@ -323,7 +327,7 @@ mod tests {
     fn a_column_needs_what_makes_it_and_nothing_else() {
         let scaled = |name: &str| step(Op::Affine(Affine { column: name.into(), shift: 1.0, scale: 2.0 }));
         let renamed = |old: &str, new: &str| step(Op::Rename(vec![(old.into(), new.into())]));
-        // The second change of `x` is of another column by then.
+        // After the renames, the second `scaled("x")` applies to the original `y`.
         let steps = [scaled("x"), scaled("y"), renamed("x", "z"), renamed("y", "x"), scaled("x")];
         let inputs = ["x", "y"].map(|name| (name.to_owned(), Type::Float64));
         let lowered = lower(&steps, &inputs, &Folded::new());

@@ -1,5 +1,7 @@
-//! Follows a final feature back through the operations of the fitted steps: how it is encoded, and which affine changes at its
-//! end need not be applied because kernels apply them (the stored column stays as it was before).
+//! Feature lineage: traces a final feature back through the fitted operations.
+//!
+//! The trace determines how the feature is encoded, and which trailing affine transforms can be folded into the
+//! learner's kernels. A folded transform is not applied to the stored column.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -7,16 +9,16 @@ use sheaf_job::features::op::Terms;
 use sheaf_job::features::{FittedStep, Op};
 use sheaf_learn::shard::{Feature, FeatureKind};
 
-/// Indices of operations, counted over all steps: affine changes that kernels apply.
+/// Indices, counted over all steps, of the affine operations that are folded into the kernels.
 pub(crate) type Folded = BTreeSet<usize>;
 
-/// How a feature comes out of the steps.
+/// A feature's encoding, and the affine operations folded into it.
 pub(crate) struct Traced {
     pub feature: Feature,
     pub folded: Vec<usize>,
 }
 
-/// The operations of fitted steps, found by the columns that they make or read.
+/// The operations of the fitted steps, indexed by the columns that they read or write.
 pub(crate) struct Trail<'a> {
     ops: Vec<&'a Op>,
     touching: HashMap<&'a str, Vec<usize>>,
@@ -39,13 +41,13 @@ impl<'a> Trail<'a> {
         Self { ops, touching, renames }
     }
 
-    /// The last operation before one that touches a column, or gives columns new names.
+    /// Returns the last operation before index `before` that reads or writes `column`, or is a rename.
     fn last(&self, column: &str, before: usize) -> Option<usize> {
         let last = |all: &Vec<usize>| all[..all.partition_point(|at| *at < before)].last().copied();
         last(&self.renames).max(self.touching.get(column).and_then(last))
     }
 
-    /// Follows one feature.
+    /// Traces the feature `name` back to the operation that determines its encoding.
     pub(crate) fn follow(&self, name: &str) -> Traced {
         let encoded = |kind| Traced { feature: Feature { name: name.to_string(), kind }, folded: Vec::new() };
         let (mut current, mut before) = (name, self.ops.len());
@@ -69,7 +71,8 @@ impl<'a> Trail<'a> {
                     });
                 }
                 Op::Affine(first) => {
-                    // (x − s₁)·k₁ then (y − S)·K is (x − (s₁ + S/k₁))·(k₁·K).
+                    // Compose the transforms: `(x - s1) * k1` followed by `(y - s2) * k2` is `(x - (s1 + s2 / k1)) *
+                    // (k1 * k2)`.
                     let composed = (compose(first.shift, first.scale, shift), first.scale * scale);
                     if !(composed.0.is_finite() && composed.1.is_finite()) {
                         break;
@@ -77,7 +80,7 @@ impl<'a> Trail<'a> {
                     (shift, scale) = composed;
                     folded.push(at);
                 }
-                // Made here, or needed here as it is at this point.
+                // This operation creates the column or reads its current values, so nothing earlier can be folded.
                 _ => break,
             }
         }

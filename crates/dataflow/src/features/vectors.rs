@@ -1,4 +1,4 @@
-//! Numbers of vectors as columns.
+//! Expansion of fixed-size vector columns into one numeric column per element.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use arrow::datatypes::Float64Type;
 
 use crate::features::FitError;
 
-/// The number at a place of every vector; a missing vector has missing numbers. All have `size` of them.
+/// Returns element `at` of every vector, or null for a null vector. Fails if a vector does not have `size` elements.
 pub(crate) fn element(column: &str, vectors: &ArrayRef, at: u32, size: u32) -> Result<ArrayRef, FitError> {
     let vectors = vectors.as_list::<i32>();
     let (ends, numbers) = (vectors.value_offsets(), vectors.values().as_primitive::<Float64Type>());
@@ -17,7 +17,7 @@ pub(crate) fn element(column: &str, vectors: &ArrayRef, at: u32, size: u32) -> R
         }
         let found = ends[row + 1] - ends[row];
         if i64::from(found) != i64::from(size) {
-            return Err(FitError::Data(format!("a vector of column `{column}` has {found} numbers; {size} are needed")));
+            return Err(FitError::Data(format!("a vector in column `{column}` has {found} elements; expected {size}")));
         }
         let at = ends[row] as usize + at as usize;
         Ok(numbers.is_valid(at).then(|| numbers.value(at)))

@@ -1,4 +1,6 @@
-//! Texts as sparse rows: terms are looked up or hashed, counted, weighted, and the row is brought to its length.
+//! Bag-of-words and TF-IDF encoding of strings as sparse rows.
+//!
+//! Terms are looked up in a vocabulary or hashed, then counted and weighted, and each row is normalized.
 
 use arrow::array::ArrayRef;
 use sheaf_job::features::op::{Counted, Norm, Terms, Words};
@@ -10,11 +12,11 @@ use sheaf_learn::text::Analyzer;
 use crate::features::render::each_text;
 use crate::features::{FitError, Type, hash};
 
-/// Counts the terms of texts.
+/// Counts the terms in each string of a column.
 pub(crate) struct WordCounter {
     words: Words,
     analyzer: Analyzer,
-    /// Slot of each known term.
+    /// Feature index of each vocabulary term.
     index: Lexicon,
 }
 
@@ -34,7 +36,8 @@ impl WordCounter {
         &self.words.column
     }
 
-    /// Row `i` has entries `offsets[i]..offsets[i + 1]` of (slot, value), slots ascending.
+    /// Encodes a column in CSR form. Row `i` has the `(index, value)` entries `offsets[i]..offsets[i + 1]`, sorted by
+    /// index.
     pub(crate) fn encode(&self, array: &ArrayRef, ty: Type) -> (Vec<u32>, Vec<(u32, f32)>) {
         let (mut offsets, mut entries) = (vec![0], Vec::new());
         let mut cells = Vec::new();
@@ -57,7 +60,7 @@ impl WordCounter {
         (offsets, entries)
     }
 
-    /// Makes values of the counts of a text.
+    /// Converts one row's term counts to weighted, normalized values.
     fn weigh(&self, row: &mut [(u32, f32)]) {
         let Words { count, weights, norm, .. } = &self.words;
         if *count == Counted::Times && weights.is_empty() && norm.is_none() {

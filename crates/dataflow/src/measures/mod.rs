@@ -1,5 +1,8 @@
-//! Measures of one's own. Their SQL is taken apart: what stands inside aggregates becomes columns beside the features (`term`), what
-//! stands around them a formula (`syntax`). So they are summed up with every other metric, for slices, replicates and thresholds too.
+//! Custom metrics defined in SQL, such as `avg(abs(prediction - target))`.
+//!
+//! The expressions inside aggregates become extra columns next to the features (`term`), and the arithmetic around the
+//! aggregates becomes a formula (`syntax`). Custom metrics are therefore accumulated in the same pass as built-in ones,
+//! including for slices, bootstrap replicates and thresholds.
 
 mod syntax;
 
@@ -15,7 +18,7 @@ use crate::score::Scorer;
 use crate::view::term::{Input, Term};
 use crate::view::{Beside, View};
 
-/// The measures of a job, planned over its prepared columns.
+/// A job's custom metrics, planned against its prepared columns.
 #[derive(Debug, Clone, Default)]
 pub struct Own {
     formulas: Vec<(String, Formula)>,
@@ -23,10 +26,10 @@ pub struct Own {
 }
 
 impl Own {
-    /// Plans them for models of a task.
+    /// Plans the custom metrics for a model of the given task.
     ///
     /// # Errors
-    /// One is no arithmetic over aggregates, or names what is not there.
+    /// Returns an error if a metric is not an arithmetic expression over aggregates, or refers to an unknown column.
     pub fn plan(job: &Job, prepared: &Schema, task: Task) -> Result<Self, JobError> {
         let (mut out, mut texts) = (Self::default(), Vec::new());
         let known = known(job, prepared, task);
@@ -36,13 +39,13 @@ impl Own {
             out.formulas.push((name.clone(), syntax::formula(sql, &path, &job.params, &mut texts)?));
             for sql in &texts[out.terms.len()..] {
                 let explained = |error: JobError| match (task, &error.hint) {
-                    (Task::Binary, None) => error.hint("of two classes `prediction` and `target` are true for the positive one"),
+                    (Task::Binary, None) => error.hint("in binary classification, `prediction` and `target` are booleans that are true for the positive class"),
                     _ => error,
                 };
                 let planned =
                     expression::plan(&expression::planning_session(), &path, sql, &columns, &job.params).map_err(explained)?;
                 if !planned.ty.is_numeric_feature() {
-                    return Err(JobError::at(path, format!("`{sql}` is {}, and a measure sums up numbers", planned.ty.name())));
+                    return Err(JobError::at(path, format!("`{sql}` is {}, but a metric can only aggregate numbers", planned.ty.name())));
                 }
                 let reads = known.iter().filter(|(name, ..)| planned.reads.contains(name)).cloned().collect();
                 let params = job.params.clone().into_iter().filter(|(name, _)| planned.params.contains(name)).collect();
@@ -52,17 +55,17 @@ impl Own {
         Ok(out)
     }
 
-    /// The formula of a measure.
+    /// Returns the formula of the metric `name`.
     pub fn formula(&self, name: &str) -> Option<&Formula> {
         self.formulas.iter().find(|(known, _)| known == name).map(|(_, formula)| formula)
     }
 
-    /// Whether their columns are other ones for every model.
+    /// Returns whether any term reads the model's predictions, so that its column differs between models.
     pub fn reads_scores(&self) -> bool {
         self.terms.iter().any(|term| term.reads(&Input::Score))
     }
 
-    /// Adds their terms to the view over which a model is measured.
+    /// Adds the terms as columns to the view on which a model is evaluated.
     pub fn add_to(&self, view: &mut View, pipeline: &Pipeline, model: &Model) -> Measures {
         let columns = |term: &Term| {
             let scorer = term.reads(&Input::Score).then(|| Scorer::new(pipeline.clone(), model.clone()));
@@ -74,7 +77,8 @@ impl Own {
     }
 }
 
-/// What SQL may name: what is predicted, the target, and the prepared columns that these do not hide.
+/// Returns the columns that a metric may refer to: the predictions, `target`, and the prepared columns that these do
+/// not shadow.
 fn known(job: &Job, prepared: &Schema, task: Task) -> Vec<(String, Type, Input)> {
     let columns = roles::columns(prepared).inputs();
     let target = columns.iter().find(|(name, _)| Some(name) == job.columns.target.as_ref());

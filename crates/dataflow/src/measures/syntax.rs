@@ -1,4 +1,5 @@
-//! The SQL of a measure as a formula over terms. Around its aggregates all is computed with floats.
+//! Parser that turns the SQL of a custom metric into a formula over aggregated terms. Arithmetic outside the aggregates
+//! uses floats.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +13,10 @@ use crate::operators::MAX_SQL_DEPTH;
 use crate::sql::message;
 
 const AGGREGATES: [&str; 6] = ["sum", "avg", "mean", "count", "min", "max"];
-/// Operations inside each other at most: a formula travels as JSON.
+/// Maximum nesting depth of a formula, which is serialized as JSON.
 const DEEPEST: usize = 32;
 
-/// The formula of a measure; terms that are new are added to `terms`, as SQL.
+/// Parses a custom metric into a formula, and appends the SQL of any new aggregate arguments to `terms`.
 pub fn formula(sql: &str, path: &str, params: &BTreeMap<String, Param>, terms: &mut Vec<String>) -> Result<Formula, JobError> {
     condition::check(sql, path).map_err(|error| error.hint("write one expression, as in `avg(abs(prediction - target))`"))?;
     let parser = DFParserBuilder::new(sql).with_recursion_limit(MAX_SQL_DEPTH).build();
@@ -32,8 +33,8 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn read(&mut self, expr: &Expr, depth: usize) -> Result<Formula, JobError> {
         if depth > DEEPEST {
-            let error = JobError::at(self.path, format!("more than {DEEPEST} operations stand around an aggregate"));
-            return Err(error.hint("add up inside it: `sum(a + b)`"));
+            let error = JobError::at(self.path, format!("more than {DEEPEST} nested operations around an aggregate"));
+            return Err(error.hint("move the arithmetic inside the aggregate, as in `sum(a + b)`"));
         }
         let found = match expr {
             Expr::Nested(inner)
@@ -54,8 +55,8 @@ impl Reader<'_> {
         found.ok_or_else(|| {
             let around: Vec<&str> = FUNCTIONS.iter().map(|(name, ..)| *name).collect();
             let hint =
-                format!("columns stand inside sum, avg, count, min or max, without DISTINCT; around these: {}", around.join(" "));
-            JobError::at(self.path, format!("`{expr}` is no arithmetic over aggregates")).hint(hint)
+                format!("columns must be inside sum, avg, count, min or max, without DISTINCT; supported outside aggregates: {}", around.join(" "));
+            JobError::at(self.path, format!("`{expr}` is not an arithmetic expression over aggregates")).hint(hint)
         })
     }
 

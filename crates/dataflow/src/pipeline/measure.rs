@@ -1,5 +1,7 @@
-//! What fitting asks of the data, and what it makes of the answers: one request for each fact that must hold before features
-//! are fitted, and one for all steps that learn something of columns as they stand.
+//! Statistics for fitting feature steps: builds the requests and interprets their results.
+//!
+//! Each precondition on the key, split and target takes one request. Steps that do not depend on each other's output
+//! share one request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,12 +18,12 @@ use crate::pipeline::{Fact, FitRequest, Fitting};
 use crate::target::{self, TargetKind};
 use crate::view::{Output, RowIds, Source, Test, View};
 
-/// Most distinct values of a split column.
+/// Maximum number of distinct values in a split column.
 const MOST_PARTS: u64 = 1_000;
-/// Largest whole number up to which every integer is an f64.
+/// Every integer up to this magnitude (2^53) is exactly representable as an `f64`.
 const EXACT: f64 = 9_007_199_254_740_992.0;
 
-/// A request that runs `program` over columns made by `source`.
+/// Returns a request that runs `program` over `columns`, each encoded as `source` specifies.
 pub(crate) fn request(
     label: String,
     mut view: View,
@@ -34,7 +36,7 @@ pub(crate) fn request(
     FitRequest { label, view, program: ProgramSpec { name: program.0.into(), params: program.1, schema } }
 }
 
-/// The request for a fact.
+/// Returns the request that verifies a precondition.
 pub(crate) fn fact_request(fitting: &Fitting, fact: Fact) -> FitRequest {
     let view = View::of(fitting.inputs.clone());
     let roles = &fitting.roles;
@@ -62,7 +64,7 @@ pub(crate) fn fact_request(fitting: &Fitting, fact: Fact) -> FitRequest {
     }
 }
 
-/// Role columns that must be numbers: (role, column).
+/// Returns the `(role, column)` pairs whose columns must be numeric.
 fn number_roles(fitting: &Fitting) -> Vec<(&'static str, String)> {
     let roles = &fitting.roles;
     let target = roles.target.as_ref().filter(|_| fitting.classifier == Some(false));
@@ -70,7 +72,7 @@ fn number_roles(fitting: &Fitting) -> Vec<(&'static str, String)> {
     all.into_iter().filter_map(|(role, column)| Some((role, column?.clone()))).collect()
 }
 
-/// Judges a fact; for the classes it gives the kind of the target.
+/// Verifies a precondition from the result of its request. For `Classes`, returns the kind of the target.
 pub(crate) fn judge(fitting: &mut Fitting, fact: Fact, result: Value) -> Result<Option<TargetKind>, FitError> {
     let label = format!("{fact:?}").to_lowercase();
     match fact {
@@ -112,10 +114,12 @@ pub(crate) fn judge(fitting: &mut Fitting, fact: Fact, result: Value) -> Result<
 
 fn null_key(column: &str, nulls: u64, rows: u64) -> FitError {
     FitError::Data(format!(
-        "key `{column}` is null in {nulls} of {rows} rows; filter them out in `prepare`, or leave `columns.key` out"
+        "key `{column}` is null in {nulls} of {rows} rows; filter them out in `prepare`, or remove `columns.key`"
     ))
 }
 
+/// Rejects missing, infinite or out-of-range values in a target, weight or offset column, and warns about a constant
+/// target.
 fn judge_numbers(fitting: &mut Fitting, role: &str, column: &str, output: &MomentsOutput) -> Result<(), FitError> {
     let of = |columns: &'_ Vec<ColumnMoments>| columns.iter().find(|c| c.name == column).cloned();
     let parts: Vec<(&String, ColumnMoments)> = output.segments.iter().filter_map(|(s, c)| Some((s, of(c)?))).collect();
@@ -137,7 +141,7 @@ fn judge_numbers(fitting: &mut Fitting, role: &str, column: &str, output: &Momen
         }
     }
     if role == "weight" && parts.iter().any(|(_, m)| m.min.is_some_and(|min| min < 0.0)) {
-        return Err(FitError::Data(format!("weight `{column}` is negative in some rows; weights are at least 0")));
+        return Err(FitError::Data(format!("weight `{column}` is negative in some rows; weights must be non-negative")));
     }
     let train = parts.iter().find(|(segment, _)| *segment == Segment::Train.name()).map(|(_, m)| m);
     if role == "target" && train.is_some_and(|m| m.min.is_some() && m.min == m.max) {
@@ -146,21 +150,21 @@ fn judge_numbers(fitting: &mut Fitting, role: &str, column: &str, output: &Momen
     Ok(())
 }
 
-/// What was learnt for a step, by its place.
+/// A step's index and its fitted state.
 type Placed = (usize, Learnt);
 
-/// Steps whose constants can be measured at once: each asks for columns that no step waiting before it changes.
+/// Steps that can be fitted in the same pass, because none reads a column that an earlier unfitted step changes.
 pub(crate) struct Wave<'a> {
-    /// The steps before it, which are fitted.
+    /// The preceding steps, which are already fitted.
     fitted: Vec<FittedStep>,
-    /// Places among the steps, and what is learnt there.
+    /// The index of each step in the wave, and what it has to learn.
     learns: Vec<(usize, &'a Learn)>,
-    /// What is measured, each of its columns once.
+    /// The statistics to compute, each with its deduplicated columns.
     asked: Vec<(&'a Statistic, Vec<&'a String>)>,
 }
 
 impl<'a> Wave<'a> {
-    /// The next wave; `None` when every step is fitted.
+    /// Returns the next wave, or `None` if every step is fitted.
     pub(crate) fn next(steps: &'a [PlannedStep]) -> Option<Self> {
         let first = steps.iter().position(|step| matches!(step.what, Planned::Learn(_)))?;
         let mut wave = Wave { fitted: fitted(&steps[..first]), learns: Vec::new(), asked: Vec::new() };
@@ -191,7 +195,7 @@ impl<'a> Wave<'a> {
         columns.extend(new);
     }
 
-    /// The one request for all of it.
+    /// Returns a single request for all statistics of the wave.
     pub(crate) fn request(&self, fitting: &Fitting) -> FitRequest {
         let of = |(_, learn): &(usize, &Learn)| format!("{} {}", learn.label, some_of(&learn.columns));
         let label = format!("fit {}", self.learns.iter().map(of).collect::<Vec<_>>().join("; "));
@@ -207,7 +211,7 @@ impl<'a> Wave<'a> {
         if self.asked.iter().any(|(statistic, _)| statistic.reads_target()) {
             (view.target, view.weight) = (fitting.target.clone(), fitting.roles.weight.clone());
             view.target_transform = fitting.roles.target_transform;
-            // Encoders draw their folds by group, unless the folds are periods of time.
+            // Target encoders assign their folds by group, unless the folds are time periods.
             let draws =
                 self.asked.iter().any(|(statistic, _)| matches!(statistic, Statistic::Targets { cuts, .. } if cuts.is_empty()));
             let group = fitting.roles.split_group().filter(|_| draws);
@@ -221,7 +225,7 @@ impl<'a> Wave<'a> {
         FitRequest { label, view, program }
     }
 
-    /// What each step comes to by what was measured.
+    /// Fits each step of the wave from the computed statistics.
     pub(crate) fn fit(&self, steps: &[PlannedStep], result: Value) -> Result<Vec<Placed>, FitError> {
         let results: Vec<Value> = match self.asked.len() {
             1 => vec![result],
@@ -237,13 +241,13 @@ impl<'a> Wave<'a> {
     }
 }
 
-/// The steps as a pipeline keeps them; of those that still learn the constants are blank.
+/// Converts planned steps to the form stored in a pipeline. Steps that are not fitted yet have placeholder constants.
 pub(crate) fn fitted(steps: &[PlannedStep]) -> Vec<FittedStep> {
     let of = |step: &PlannedStep| FittedStep { id: step.id.clone(), place: step.place.clone(), ops: step.what.ops().to_vec() };
     steps.iter().map(of).collect()
 }
 
-/// The first three names and how many more.
+/// Formats the first three names, followed by the number of remaining ones.
 fn some_of(names: &[String]) -> String {
     let shown = names.iter().take(3).cloned().collect::<Vec<_>>().join(", ");
     if names.len() > 3 { format!("{shown} and {} more", names.len() - 3) } else { shown }
@@ -261,10 +265,10 @@ pub(crate) fn profile_warnings(inputs: &BTreeMap<String, Type>, profile: &Value)
         let Some(ty) = inputs.get(&m.name).filter(|ty| ty.is_integer()) else { continue };
         let (Some(min), Some(max)) = (m.min, m.max) else { continue };
         if min < -EXACT || max > EXACT {
-            out.push(format!("column `{}` ({}) holds integers beyond 2^53, which lose digits as a feature", m.name, ty.name()));
+            out.push(format!("column `{}` ({}) contains integers beyond 2^53, which lose precision as a feature", m.name, ty.name()));
         } else if counts_rows(&by_column[m.name.as_str()]) {
             out.push(format!(
-                "feature `{}` has another value in every row, without a gap; list it in columns.key or columns.ignore if it is an identifier",
+                "feature `{}` looks like a row number (unique consecutive integers); list it in columns.key or columns.ignore if it is an identifier",
                 m.name
             ));
         }
@@ -272,8 +276,8 @@ pub(crate) fn profile_warnings(inputs: &BTreeMap<String, Type>, profile: &Value)
     Ok(out)
 }
 
-/// Whether a column is a permutation of consecutive integers, as far as its moments over all rows tell:
-/// n values, range n − 1, variance (n² − 1)/12.
+/// Returns whether a column's moments match a permutation of `n` consecutive integers: range `n - 1` and variance
+/// `(n² - 1) / 12`.
 fn counts_rows(parts: &[&ColumnMoments]) -> bool {
     let rows: u64 = parts.iter().map(|m| m.rows).sum();
     let n = rows as f64;

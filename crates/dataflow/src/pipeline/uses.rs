@@ -1,4 +1,4 @@
-//! What becomes of each prepared column, for people: its role, whether anything reads it, and why.
+//! Column usage report: each prepared column's role, whether the job reads it, and why.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::roles::ROW_LABEL;
 use crate::target;
 use crate::view::{Output, Source, View};
 
-/// A prepared column and what becomes of it.
+/// The usage of one prepared column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnUse {
     /// The prepared column.
@@ -24,11 +24,11 @@ pub struct ColumnUse {
     pub role: String,
     /// Whether the job reads it.
     pub used: bool,
-    /// Why, or why not.
+    /// A human-readable reason why the column is or is not used.
     pub why: String,
 }
 
-/// All prepared columns in order.
+/// Returns the usage of all prepared columns, in order.
 pub(crate) fn uses(job: &Job, prepared: &Schema, plan: &Plan) -> Vec<ColumnUse> {
     let read = read_by_features(plan);
     let start = plan.roles.iter();
@@ -49,22 +49,22 @@ fn why(job: &Job, plan: &Plan, col: &Col, feature: bool) -> String {
     let role = col.role.as_deref().map(|r| r.split(", ").next().unwrap_or(r));
     match role {
         Some("target") if job.train.as_ref().is_some_and(target::is_free) => match target::kind_of(job) {
-            Some(_) => "measures the scores; never learnt".into(),
-            None => "never learnt, and no feature".into(),
+            Some(_) => "used for evaluation only, not for training".into(),
+            None => "not used for training or as a feature".into(),
         },
         Some("target") if plan.transform_target.is_some() => "feature steps are fitted against it".into(),
-        Some("target") => format!("{algorithm} learns it"),
+        Some("target") => format!("target of {algorithm}"),
         Some("key") => "identifies the row".into(),
-        Some("weight") => "weighs the row".into(),
+        Some("weight") => "sample weight".into(),
         Some("offset") => "added to the linear predictor".into(),
-        Some("query") => "says which rows are ranked together".into(),
-        Some("split") => "says which segment the row is in".into(),
-        Some(_) if feature => "never a feature, but a step reads it".into(),
+        Some("query") => "groups the rows that are ranked together".into(),
+        Some("split") => "assigns the row to a split".into(),
+        Some(_) if feature => "not a feature, but read by a step".into(),
         Some("ignore") => "listed in columns.ignore".into(),
-        Some(ROW_LABEL) => "the index of a pandas frame; to learn from it, give it another name in `prepare`".into(),
-        Some(_) => "a role; nothing reads it yet".into(),
+        Some(ROW_LABEL) => "the index of a pandas frame; rename it in `prepare` to use it as a feature".into(),
+        Some(_) => "has a role, but is not read".into(),
         None => match (plan.notes.get(&col.name), feature) {
-            (Some(note), true) => format!("other features are made from it; {note}"),
+            (Some(note), true) => format!("other features are derived from it; {note}"),
             (Some(note), false) => note.clone(),
             (None, true) => last_kind(plan, &col.name),
             (None, false) if plan.frame.get(&col.name).is_some_and(|c| c.feature) => match encodes(&col.kind) {
@@ -78,15 +78,15 @@ fn why(job: &Job, plan: &Plan, col: &Col, feature: bool) -> String {
 
 fn last_kind(plan: &Plan, name: &str) -> String {
     match plan.frame.get(name).map(|c| &c.kind) {
-        Some(Kind::Slots) if plan.takes_categories(name) => "feature, taken as a category".into(),
+        Some(Kind::Slots) if plan.takes_categories(name) => "feature, treated as categorical".into(),
         Some(Kind::Slots) => "feature, one-hot encoded".into(),
         Some(Kind::Sparse(_)) => "feature, hashed".into(),
-        Some(Kind::Words) => "feature, words".into(),
+        Some(Kind::Words) => "feature, bag of words".into(),
         _ => "feature".into(),
     }
 }
 
-/// Prepared columns that the final features need.
+/// Returns the prepared columns that the final features depend on.
 fn read_by_features(plan: &Plan) -> BTreeSet<String> {
     let features = plan.frame.features().filter(|c| encodes(&c.kind));
     let outputs = features.map(|c| Output { name: c.name.clone(), source: Source::Feature }).collect();

@@ -1,4 +1,6 @@
-//! Queries that are more than row-wise: what the query engine is given to compute them, checked before anything runs.
+//! Planning of `prepare` queries that run on the distributed query engine, such as joins and aggregates.
+//!
+//! The query is validated down to a DataFusion physical plan before anything runs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +25,7 @@ use crate::table::{self, OpenTable};
 use crate::{batches, deadline};
 use crate::{physical, queries, scan, sink};
 
-/// A query as text, with everything that gives it its meaning but the tables.
+/// The SQL text of a query, with its parameters and timestamp. The tables are stored in the dataset.
 #[derive(Debug)]
 pub struct General {
     pub(super) text: String,
@@ -34,12 +36,12 @@ pub struct General {
 }
 
 impl General {
-    /// The plan for one task, where the query is small enough.
+    /// Returns the single-task plan, if the query is small enough.
     pub fn lone(&self) -> Option<&Lone> {
         self.lone.as_ref()
     }
 
-    /// Plans the query in a session, over tables that can be read; columns come out as prepared ones.
+    /// Plans the query in `session` over the dataset's pinned tables. The output has the prepared column types.
     #[inline(never)]
     pub fn plan<'a>(
         &'a self,
@@ -76,19 +78,19 @@ impl General {
         let plan = query.unordered(&self.path).plan;
         let schema = batches::prepared_schema(&bundles::flat_schema(plan.schema().as_arrow()), &self.path)?;
         if schema.fields().is_empty() {
-            return Err(JobError::at(&self.path, "the query gives no columns").into());
+            return Err(JobError::at(&self.path, "the query returns no columns").into());
         }
         Ok((self.prepared(plan, &schema)?, schema))
     }
 
-    /// The plan with each column in its prepared type, under its bare name.
+    /// Adds a projection that casts each column to its prepared type and drops its table qualifier.
     fn prepared(&self, plan: LogicalPlan, schema: &SchemaRef) -> Result<LogicalPlan, DataError> {
         let failed = |e| DataError::Job(JobError::at(&self.path, sql::message(&e)));
         let given = Arc::clone(plan.schema());
         if bundles::has_bundles(given.as_arrow()) {
             return bundles::expand(plan, true).map_err(failed);
         }
-        // A projection that converts nothing is left out where it would be slow to plan.
+        // Skip a no-op projection for wide tables, where it is slow to plan.
         let has_prepared_types = given.fields().iter().zip(schema.fields()).all(|(own, to)| own.data_type() == to.data_type());
         if has_prepared_types && given.fields().len() >= crate::types::WIDE_COLUMNS {
             return Ok(plan);
@@ -103,8 +105,8 @@ impl General {
 }
 
 impl Planned {
-    /// Computes the rows of a query in this process and writes them below a folder; what the query engine does with a
-    /// cluster.
+    /// Runs the query in this process and materializes its rows under `area`, as the distributed query engine would on
+    /// a cluster.
     pub async fn materialise_here(&self, stores: &Stores, area: &str) -> Result<Dataset, DataError> {
         let general = self.general.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
         let session = create_session(stores, general.now_ns);
@@ -116,7 +118,7 @@ impl Planned {
     }
 }
 
-/// Checks a general query, down to a plan that could run, and gives its dataset.
+/// Validates a query down to its physical plan, and returns the plan of its dataset.
 pub(super) async fn plan(
     job: &Job,
     stores: &Stores,
@@ -126,7 +128,7 @@ pub(super) async fn plan(
     query: &Query,
 ) -> Result<Planned, DataError> {
     let session = create_session(stores, general.now_ns);
-    // As workers have it, who may get this plan: text has one type.
+    // Match the workers' configuration, since they may receive this plan: all strings are `Utf8`.
     session.state_ref().write().config_mut().options_mut().sql_parser.map_string_types_to_utf8view = false;
     session.state_ref().write().config_mut().options_mut().execution.parquet.schema_force_view_types = false;
     let (logical, schema) = general.over(&session, stores, &open, &views).await?;
@@ -169,7 +171,7 @@ pub(super) async fn plan(
     Ok(Planned { schema, dataset, rows, needs: Needs::Query, explain, warnings, now_ns, general })
 }
 
-/// The tables that are read, as a dataset has them.
+/// Converts the open tables selected by `is_read` to their form in a dataset descriptor.
 pub(super) fn documents(open: Vec<(String, OpenTable)>, is_read: impl Fn(&String) -> bool) -> Vec<QueryTable> {
     open.into_iter().filter(|(name, _)| is_read(name)).map(|(name, table)| document(name, table)).collect()
 }
@@ -190,7 +192,7 @@ fn explain(tables: &[QueryTable], plan: &LogicalPlan) -> String {
         let bytes: u64 = table.files.iter().map(|f| f.size).sum();
         text.push_str(&format!("table {}: {} files, {bytes} bytes\n", table.name, table.files.len()));
     }
-    text.push_str("materialised: the query engine computes the rows, and they are written once in canonical order\n");
+    text.push_str("materialized: the query engine computes the rows, and they are written once in canonical order\n");
     text.push_str(&plan.display_indent().to_string());
     text
 }

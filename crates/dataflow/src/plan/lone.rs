@@ -1,5 +1,7 @@
-//! Queries that one task can do alone. Writing rows for other tasks, copying and reading them costs several times what a window or an aggregate over them does;
-//! for a small query that is more than other threads could give back.
+//! Single-task execution of small queries.
+//!
+//! Writing, copying and reading shuffle data costs several times as much as a window or aggregate over the same rows.
+//! For a small query, that overhead outweighs the gain from parallelism.
 
 use std::sync::Arc;
 
@@ -15,20 +17,22 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
 use crate::physical::width;
 use crate::sql::bundles;
 
-/// Most bytes that such a query reads, of files as of columns: some tenths of a second for one thread.
+/// Maximum input size, in both file bytes and decoded column bytes. One thread processes this in a few tenths of a
+/// second.
 const MOST_BYTES: usize = 32 << 20;
 
-/// A query that reads little and makes no more rows than it reads, planned for one task.
+/// The plan of a small query that produces no more rows than it reads.
 #[derive(Debug, Clone)]
 pub struct Lone {
-    /// Its operators: one partition, no exchange.
+    /// The physical plan, which has one partition and no shuffle.
     pub plan: Arc<dyn ExecutionPlan>,
-    /// What it reads, about: the bytes of its files or of its columns, whichever are more.
+    /// Estimated input size: the larger of the file size and the decoded column size.
     pub bytes: usize,
 }
 
 impl Lone {
-    /// Of an optimised query over files of so many bytes, and its operators.
+    /// Returns the single-task plan, or `None` if the input is too large or `plan` has several partitions. `query` is
+    /// the optimized logical plan.
     pub(super) fn of(query: &LogicalPlan, plan: Arc<dyn ExecutionPlan>, file_bytes: u64) -> Result<Option<Self>> {
         let bytes = read(query)?.zip(usize::try_from(file_bytes).ok()).map(|(columns, files)| columns.max(files));
         let Some(bytes) = bytes.filter(|bytes| *bytes <= MOST_BYTES) else { return Ok(None) };
@@ -41,7 +45,8 @@ impl Lone {
     }
 }
 
-/// Bytes of the columns that are read. Absent where nobody knows, and for joins and `unnest`: they may make any number of rows of few.
+/// Estimates the decoded size of the scanned columns. Returns `None` if statistics are missing, or for joins and
+/// `unnest`, which can multiply rows.
 fn read(query: &LogicalPlan) -> Result<Option<usize>> {
     let mut read = Some(0usize);
     query.apply_with_subqueries(|node| {

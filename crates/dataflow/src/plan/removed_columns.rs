@@ -19,7 +19,8 @@ pub(super) fn find_names(job: &Job) -> Vec<String> {
     names
 }
 
-/// Returns the names that follow EXCLUDE or EXCEPT, alone or as a list. The SQL planner reports a text that has no tokens.
+/// Returns the names that follow EXCLUDE or EXCEPT, alone or as a list. Tokenizer errors are left for the SQL planner
+/// to report.
 fn find_excluded(sql: &str) -> Vec<String> {
     let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize().unwrap_or_default();
     let (mut names, mut expects_name, mut in_list) = (Vec::new(), false, false);

@@ -1,7 +1,7 @@
-//! Hands a selective filter over a large table to the query engine, so that all workers read the table.
+//! Distributed execution of a selective filter over a large table, so that all workers share the scan.
 //!
-//! The query engine writes the same rows in the same canonical order, and with the same row ids, as [`crate::sink::materialise`]
-//! does in one task.
+//! The distributed query engine writes the same rows, in the same canonical order and with the same row IDs, as the
+//! shard writer does in a single task.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A question, planned: what a process and a cluster have in common before they run it.
+//! Planning of ad-hoc queries, shared by local and distributed execution.
 
 use std::sync::Arc;
 
@@ -22,16 +22,16 @@ use crate::sql::{self, Query, TableShape, ViewText, bundles};
 use crate::stores::Stores;
 use crate::table::{self, OpenTable};
 
-/// A planned question.
+/// A planned ad-hoc query.
 pub struct Asked {
     tables: Vec<(String, OpenTable)>,
     query: Query,
-    /// Optimised; at most the rows that are wanted.
+    /// The optimized logical plan, with the request's row limit applied.
     pub logical: LogicalPlan,
 }
 
 impl Asked {
-    /// Pins the tables of a question and plans it in a session; errors of the statement name `path`.
+    /// Pins the query's tables and plans it in `session`. Errors in the statement are reported at `path`.
     #[inline(never)]
     pub fn plan<'a>(
         session: &'a SessionContext,
@@ -41,6 +41,8 @@ impl Asked {
     ) -> BoxFuture<'a, Result<Self, DataError>> {
         Box::pin(async move {
             let planned = Self::plan_once(session, stores, request, &request.tables, path).await;
+            // If planning fails, retry with the legacy rules for reading text tables, so that older queries keep
+            // working.
             let (Err(DataError::Job(_)), Some(tables)) = (&planned, reading::by_first_rules(&request.tables)) else {
                 return planned;
             };
@@ -75,7 +77,7 @@ impl Asked {
             Ok(TableShape { name: name.clone(), schema: table::planning_schema(&open.columns), provider })
         };
         let mut shapes = open.iter().map(shape).collect::<Result<Vec<_>, _>>()?;
-        // Known by their names alone, for messages and for whoever would take a name twice.
+        // Unopened tables are registered by name only, for error messages and to detect duplicate names.
         shapes.extend(rest.iter().map(|table| TableShape {
             name: table.name.clone(),
             schema: Arc::new(Schema::empty()),
@@ -87,21 +89,21 @@ impl Asked {
         Ok(Self { tables: open, query, logical })
     }
 
-    /// The plan as a session would run it.
+    /// Creates the physical plan for the session `state`.
     pub async fn physical(&self, state: &SessionState) -> Result<Arc<dyn ExecutionPlan>, DataError> {
         state.query_planner().create_physical_plan(&self.logical, state).await.map_err(|e| failure(&e))
     }
 
-    /// What deserves attention.
+    /// Returns the warnings for the user, including one for each unused table.
     pub fn warnings(&self, request: &QueryRequest) -> Vec<String> {
-        // Of views nobody tells whether they are read.
+        // Unused views are not reported, because their use is not tracked.
         let unread = request.tables.iter().filter(|t| t.sql.is_none() && !self.query.tables.contains(&t.name));
         let unread = unread.map(|t| format!("tables.{}: the query does not read this table", t.name));
         let odd = self.tables.iter().flat_map(|(_, table)| table.warnings.clone());
         odd.chain(self.query.warnings.iter().cloned()).chain(unread).collect()
     }
 
-    /// Tables and plans, for people.
+    /// Returns a human-readable description of the tables and of the logical and physical plans.
     pub async fn explain(&self, state: &SessionState) -> Result<String, DataError> {
         let mut text = String::new();
         for (name, open) in &self.tables {
@@ -117,11 +119,11 @@ impl Asked {
     }
 }
 
-/// Whether a statement or a view of a question may name a table: its name stands somewhere in the text. One that cannot be
-/// named is not opened, though its path has to be one that may be read.
+/// Returns whether `name` occurs anywhere in the text of the statement or its views. Other tables are not opened, but
+/// their paths must still be allowed.
 fn is_named(name: &str, request: &QueryRequest) -> bool {
     let views = request.tables.iter().filter_map(|table| table.sql.as_deref());
-    // A quote in a name stands twice in a text.
+    // A quote in a name is doubled in SQL, so a substring search would miss it.
     name.contains('"') || views.chain([request.sql.as_str()]).any(|text| text.contains(name))
 }
 
@@ -130,7 +132,7 @@ fn view(table: &Table) -> Option<ViewText> {
     Some(ViewText { name: table.name.clone(), sql, path: format!("tables.{}.sql", table.name), again: table.again })
 }
 
-/// The plan of a query of which so many rows are taken.
+/// Returns the query's plan, limited to `rows` rows.
 fn limited(query: &Query, rows: Option<u64>) -> Result<LogicalPlan, DataError> {
     let Some(rows) = rows.and_then(|rows| usize::try_from(rows).ok()) else { return Ok(query.plan.clone()) };
     let limited = LogicalPlanBuilder::from(query.plan.clone()).limit(0, Some(rows)).and_then(LogicalPlanBuilder::build);

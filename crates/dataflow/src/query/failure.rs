@@ -1,4 +1,4 @@
-//! Errors of a query engine, sorted by what can be done about them.
+//! Classification of DataFusion errors as job, input or internal errors.
 
 use datafusion::common::DataFusionError;
 use sheaf_job::JobError;
@@ -7,10 +7,11 @@ use crate::error::DataError;
 use crate::sql;
 use crate::sql::JOB_PATH;
 
-/// How [`DataError::InputChanged`] begins: engines hand errors on as text.
+/// Message prefix of [`DataError::InputChanged`]. DataFusion and Ballista pass errors on as strings, so it is
+/// recognized by this prefix.
 pub const CHANGED: &str = "input changed: ";
 
-/// An error of planning or running a query as ours.
+/// Converts an error from planning or running a query to a [`DataError`].
 pub fn failure(error: &DataFusionError) -> DataError {
     let text = error.strip_backtrace();
     if let Some((_, file)) = text.split_once(CHANGED) {
@@ -29,7 +30,7 @@ pub fn failure(error: &DataFusionError) -> DataError {
         | DataFusionError::SchemaError(..)
         | DataFusionError::SQL(..) => JobError::at(JOB_PATH, message).into(),
         DataFusionError::ResourcesExhausted(_) => {
-            DataError::input("query", format!("it needs more memory than it may have: {message}"))
+            DataError::input("query", format!("it needs more memory than the limit allows: {message}"))
         }
         DataFusionError::ObjectStore(_) | DataFusionError::IoError(_) | DataFusionError::Internal(_) => {
             DataError::internal("query", message)
@@ -50,7 +51,7 @@ mod tests {
         assert_eq!(failure(&job.context("somewhere")).to_string(), "tables.t: bad\n  hint: help");
         assert_eq!(failure(&DataFusionError::Plan("Bad thing".into())).to_string(), "sql: bad thing");
         let full = failure(&DataFusionError::ResourcesExhausted("no room".into()));
-        assert!(full.to_string().contains("needs more memory than it may have: "), "{full}");
+        assert!(full.to_string().contains("needs more memory than the limit allows: "), "{full}");
         assert!(!failure(&DataFusionError::Execution("Divide by zero".into())).is_job());
     }
 }

@@ -1,5 +1,6 @@
-//! Queries in this process alone: pinned tables scanned, planned and computed by one session. What a cluster answers is
-//! held against it.
+//! Single-process query execution with DataFusion, over pinned tables.
+//!
+//! It also serves as the reference against which distributed results are tested.
 
 use std::num::NonZeroUsize;
 use std::panic::AssertUnwindSafe;
@@ -24,24 +25,25 @@ use crate::sql;
 use crate::stores::Stores;
 use crate::{batches, rowwise};
 
-/// How queries run here.
+/// Options for local query execution.
 #[derive(Debug, Clone, Copy)]
 pub struct LocalOptions {
-    /// Parts that a plan is cut into.
+    /// Target number of partitions.
     pub partitions: NonZeroUsize,
-    /// Bytes that all queries may hold together before they write to the temporary folder; absent: no bound.
+    /// Memory limit in bytes, shared by all queries, above which they spill to the temporary directory. `None` means
+    /// unlimited.
     pub memory_bytes: Option<usize>,
 }
 
 impl Default for LocalOptions {
-    /// A part for each of this machine's threads, no bound.
+    /// Uses one partition per hardware thread and no memory limit.
     fn default() -> Self {
         let one = NonZeroUsize::MIN;
         Self { partitions: std::thread::available_parallelism().unwrap_or(one), memory_bytes: None }
     }
 }
 
-/// Answers questions in this process.
+/// Runs queries in this process.
 #[derive(Debug, Clone)]
 pub struct Local {
     stores: Stores,
@@ -50,13 +52,13 @@ pub struct Local {
 }
 
 impl Local {
-    /// Over what these stores allow.
+    /// Creates a runner that can read the locations that `stores` allows.
     pub fn new(stores: Stores, options: LocalOptions) -> Self {
         let pool = options.memory_bytes.map(|bytes| Arc::new(FairSpillPool::new(bytes)));
         Self { stores, partitions: options.partitions, pool }
     }
 
-    /// A session of its own for each question: its clock is the question's.
+    /// Creates a session for one query, so that `now()` is that query's timestamp.
     fn session(&self, now_ns: i64, partitions: Option<usize>) -> Result<SessionContext, DataError> {
         let state = create_session(&self.stores, now_ns).state();
         let config = state
@@ -90,7 +92,7 @@ impl Local {
         progress.send_replace(QueryProgress { stages: 1, stages_done: 0, tasks, tasks_done: 0 });
         let schema = physical.schema();
         let rows = quick(physical).and_then(|plan| execute_stream(plan, session.task_ctx())).map_err(|e| failure(&e))?;
-        // A decoder that panics on what a stranger wrote has met a broken file.
+        // Decoders can panic on malformed files. Report that as an input error.
         let rows = AssertUnwindSafe(rows.map_err(|e| failure(&e))).catch_unwind().map(|row| match row {
             Ok(row) => row,
             Err(_) => Err(DataError::input("query", "a file cannot be decoded")),
@@ -103,8 +105,8 @@ impl Local {
         Ok(QueryRows { schema, rows, warnings: asked.warnings(request) })
     }
 
-    /// The first prepared rows of a job, absent: all, with the types that prepared rows have; errors name places in the
-    /// job file.
+    /// Streams the job's prepared rows with their prepared types, limited to `rows` if given. Errors refer to paths in
+    /// the job file.
     pub async fn prepared(&self, job: &Job, now_ns: i64, rows: Option<u64>) -> Result<QueryRows, DataError> {
         let Some(last) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables").into()) };
         let (path, sql) = match &job.prepare {

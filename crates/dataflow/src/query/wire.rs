@@ -1,5 +1,6 @@
-//! Rows of an answer as bytes: the pieces of one Arrow IPC stream, each small enough for a message, so that whoever
-//! reads them needs nothing but their order.
+//! Wire format of query results: one Arrow IPC stream, divided into chunks that each fit in a message.
+//!
+//! The receiver only has to decode the chunks in order.
 
 use arrow::array::{Array, RecordBatch};
 use arrow::buffer::Buffer;
@@ -11,14 +12,14 @@ use arrow::ipc::writer::StreamEncoder;
 use super::QueryRows;
 use crate::error::DataError;
 
-/// Bytes that a piece is meant to have; only a single row that is larger makes a larger one.
+/// Target size of a chunk in bytes. A single row that is larger produces a larger chunk.
 pub const PIECE_BYTES: usize = 4 << 20;
 
-/// Turns rows into pieces.
+/// Encodes result batches as chunks.
 pub struct Encoder(StreamEncoder);
 
 impl Encoder {
-    /// For the rows of an answer.
+    /// Creates an encoder for the schema of `result`.
     pub fn new(answer: &QueryRows) -> Result<Self, DataError> {
         Self::of(&answer.schema)
     }
@@ -27,12 +28,12 @@ impl Encoder {
         Ok(Self(StreamEncoder::try_new(schema).map_err(encoding)?))
     }
 
-    /// The next piece, of rows that [`slices`] gave.
+    /// Encodes one batch from [`split_batch`] as the next chunk.
     pub fn encode(&mut self, rows: &RecordBatch) -> Result<Vec<u8>, DataError> {
         self.0.encode(rows).map(|buffers| concat(&buffers)).map_err(encoding)
     }
 
-    /// The last piece; of an answer without rows the only one, which holds its columns.
+    /// Returns the final chunk. For an empty result it is the only chunk, and contains the schema.
     pub fn finish(self) -> Result<Vec<u8>, DataError> {
         self.0.finish().map(|buffers| concat(&buffers)).map_err(encoding)
     }
@@ -48,22 +49,22 @@ fn encoding(error: ArrowError) -> DataError {
     DataError::input("query", format!("the rows cannot be sent: {error}"))
 }
 
-/// Cuts rows into slices of about [`PIECE_BYTES`].
+/// Splits a batch into slices of about [`CHUNK_BYTES`].
 pub fn slices(rows: &RecordBatch) -> Vec<RecordBatch> {
     let count = rows.num_rows();
-    // What cannot be measured is taken for large.
+    // Assume that a column is large if its size cannot be determined.
     let size = |column: &dyn Array| column.to_data().get_slice_memory_size().unwrap_or(PIECE_BYTES);
     let bytes: usize = rows.columns().iter().map(|column| size(column.as_ref())).sum();
     let step = (count / bytes.div_ceil(PIECE_BYTES).max(1)).max(1);
     (0..count).step_by(step).map(|start| rows.slice(start, step.min(count - start))).collect()
 }
 
-/// Turns pieces into rows.
+/// Decodes chunks into result batches.
 #[derive(Debug, Default)]
 pub struct Decoder(StreamDecoder);
 
 impl Decoder {
-    /// Rows of the next piece.
+    /// Decodes the next chunk.
     pub fn decode(&mut self, piece: Vec<u8>) -> Result<Vec<RecordBatch>, DataError> {
         let mut buffer = Buffer::from(piece);
         let mut found = Vec::new();
@@ -73,7 +74,7 @@ impl Decoder {
         Ok(found)
     }
 
-    /// Columns of the rows, once the first piece was decoded.
+    /// Returns the schema, which is known once the first chunk has been decoded.
     pub fn schema(&self) -> Option<arrow::datatypes::SchemaRef> {
         self.0.schema()
     }

@@ -12,8 +12,8 @@ use crate::fitted_pipeline::Pipeline;
 /// The id of the one feature step of an imported model.
 pub const IMPORT_STEP: &str = "import";
 
-/// Makes an imported pipeline read the columns of `rows` that have spaces where its inputs have underscores. An input that
-/// the rows have, or that several of their columns could stand for, is left as it is.
+/// Makes an imported pipeline read the columns of `rows` that have spaces where its inputs have underscores. An input
+/// is left unchanged if it exists in `rows` or if several columns match it.
 pub fn match_imported_names(pipeline: &mut Pipeline, rows: &Schema) {
     let [step] = pipeline.steps.as_mut_slice() else { return };
     if step.id != IMPORT_STEP || step.place != IMPORT_STEP {

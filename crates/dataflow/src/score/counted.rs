@@ -1,4 +1,4 @@
-//! Rows and their predictions counted into the cells of training, while both are at hand.
+//! Drift monitoring during scoring: counts inputs and predictions into the bins of the training profile.
 
 use arrow::array::{ArrayRef, RecordBatch};
 use sheaf_learn::drift::{Cells, Grid, Slice, Tally};
@@ -11,12 +11,13 @@ use crate::features::kinds::{cast_to, numbers};
 use crate::features::{FitError, Type};
 
 impl CompiledScorer {
-    /// The count of no rows, if rows are watched.
+    /// Returns empty drift counts if the rows are monitored.
     pub fn tally(&self) -> Option<Tally> {
         self.watch.as_ref().map(|watch| watch.tally())
     }
 
-    /// Counts prepared rows, and what [`CompiledScorer::score`] made of them, into a [`CompiledScorer::tally`].
+    /// Adds the `prepared` rows and their predictions `scored` to `tally`, which must come from
+    /// [`CompiledScorer::empty_tally`].
     pub fn count(&self, prepared: &RecordBatch, scored: &RecordBatch, tally: &mut Tally) -> Result<(), FitError> {
         let Some(watch) = &self.watch else { return Ok(()) };
         tally.rows += prepared.num_rows() as u64;
@@ -58,7 +59,7 @@ impl CompiledScorer {
 fn column<'a>(rows: &'a RecordBatch, name: &str) -> Result<(&'a ArrayRef, Type), FitError> {
     let found = rows.column_by_name(name).and_then(|array| Some((array, Type::of(array.data_type())?)));
     found
-        .ok_or_else(|| FitError::Data(format!("column `{name}`, which is to be watched, is not there or holds no single values")))
+        .ok_or_else(|| FitError::Data(format!("monitored column `{name}` is missing or does not have a scalar type")))
 }
 
 fn count((array, ty): (&ArrayRef, Type), grid: &Grid, cells: &mut Cells) -> Result<(), FitError> {

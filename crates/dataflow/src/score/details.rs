@@ -1,5 +1,6 @@
-//! Columns beside the predictions of a model: contributions, and of trees leaves and stages. All numbers are those of the
-//! model's own functions; here they become columns.
+//! Optional prediction outputs: margins, feature contributions (SHAP values), leaf indices and staged predictions.
+//!
+//! The models compute the values. This module arranges them as Arrow columns.
 
 use std::sync::Arc;
 
@@ -17,28 +18,29 @@ use sheaf_learn::trees::shap::contributions;
 use super::Scorer;
 use crate::features::FitError;
 
-/// Bytes of the columns that are made at once, about.
+/// Approximate memory budget for the optional outputs of one batch.
 const AT_ONCE: usize = 32 << 20;
-/// Fewest rows that are scored at once.
+/// Minimum number of rows per batch.
 const FEWEST: usize = 64;
 
-/// The columns that are asked for.
+/// Builds the requested optional output columns.
 pub(super) struct Columns {
     details: Details,
     expected: Vec<f64>,
     /// Inverted in staged predictions. Contributions stay on the transformed scale, where they add up.
     transform: Option<TargetTransform>,
     features: Vec<String>,
-    /// What tells the columns of one output from those of another: nothing, or the class.
+    /// Column name suffix of each model output: empty for a single output, otherwise `_<class>`.
     outputs: Vec<String>,
-    /// Bytes of a row while its columns are made.
+    /// Working memory per row, in bytes.
     bytes: usize,
     /// The uncalibrated model, if margins are requested.
     margins: Option<Box<dyn Score>>,
 }
 
 impl Columns {
-    /// Columns of a model that was checked against its schema; `None` where nothing is asked for.
+    /// Validates the requested outputs, or returns `None` if there are none. The model must already be checked against
+    /// `schema`.
     pub fn new(Scorer { details, model, expected, .. }: &Scorer, schema: &Schema) -> Result<Option<Self>, FitError> {
         if details.asked().is_empty() && !details.margins {
             return Ok(None);
@@ -86,17 +88,17 @@ impl Columns {
         }))
     }
 
-    /// Rows that are scored at once.
+    /// Returns the number of rows to score per batch.
     pub fn rows_at_once(&self) -> usize {
         (AT_ONCE / self.bytes).max(FEWEST)
     }
 
-    /// Bytes that so many rows take.
+    /// Returns the working memory for `rows` rows, in bytes.
     pub fn bytes(&self, rows: usize) -> usize {
         rows.saturating_mul(self.bytes)
     }
 
-    /// The columns, in order.
+    /// Returns the output fields in order.
     pub fn fields(&self) -> Vec<Field> {
         let number = |name: String| Field::new(name, DataType::Float64, false);
         let margins = self.outputs.iter().filter(|_| self.margins.is_some());
@@ -122,7 +124,7 @@ impl Columns {
         out
     }
 
-    /// The columns of all rows of a shard.
+    /// Computes the optional output columns for all rows of a shard.
     pub fn make(&self, model: &Model, schema: &Schema, shard: &EncodedShard) -> Result<Vec<ArrayRef>, FitError> {
         let mut out: Vec<ArrayRef> = Vec::new();
         if let Some(opened) = &self.margins {
@@ -154,6 +156,8 @@ impl Columns {
         Ok(out)
     }
 
+    /// Returns the contribution columns of one output: either one per feature, or the largest ones and the sum of the
+    /// rest.
     fn explained(&self, explain: Explain, own: &Contributions<'_>) -> Result<Vec<ArrayRef>, FitError> {
         let column = |at: usize| Arc::new(Float64Array::from_iter_values(own.rows().map(|row| row[at]))) as ArrayRef;
         let base = column(self.features.len());
@@ -168,7 +172,7 @@ impl Columns {
         for row in own.rows() {
             order.clear();
             order.extend(0..self.features.len());
-            // Of equally large ones the first feature.
+            // Sort by descending magnitude, breaking ties by feature index.
             let by_size = |a: &usize, b: &usize| row[*b].abs().total_cmp(&row[*a].abs()).then(a.cmp(b));
             if count < order.len() {
                 order.select_nth_unstable_by(count, by_size);
@@ -184,7 +188,7 @@ impl Columns {
         Ok(vec![lists(largest(), rows, entries)?, Arc::new(Float64Array::from(rests)), base])
     }
 
-    /// Predictions after every `step` rounds, and after the last.
+    /// Returns the predictions after every `step` boosting rounds and after the last round.
     fn staged(&self, trees: &TreeModel, schema: &Schema, shard: &EncodedShard, step: usize) -> Result<Vec<ArrayRef>, FitError> {
         let outputs = self.outputs.len();
         let rounds = trees.trees.len() / outputs;
@@ -206,7 +210,7 @@ impl Columns {
     }
 }
 
-/// What features contribute to one output.
+/// The feature contributions to one model output.
 struct Contributions<'a> {
     all: &'a [f64],
     features: usize,
@@ -215,7 +219,7 @@ struct Contributions<'a> {
 }
 
 impl<'a> Contributions<'a> {
-    /// The contributions of each row, and, last, its expected score.
+    /// Returns each row's feature contributions, followed by its base value.
     fn rows(&self) -> impl ExactSizeIterator<Item = &'a [f64]> + use<'a> {
         let width = self.features + 1;
         let from = self.output * width;
@@ -223,7 +227,7 @@ impl<'a> Contributions<'a> {
     }
 }
 
-/// Lists of equal lengths.
+/// Splits `values` into `rows` lists of equal length.
 fn lists(field: FieldRef, rows: usize, values: ArrayRef) -> Result<ArrayRef, FitError> {
     let length = values.len().checked_div(rows).unwrap_or(0);
     let offsets = OffsetBuffer::from_lengths(std::iter::repeat_n(length, rows));
@@ -243,5 +247,5 @@ fn entry() -> Fields {
 }
 
 fn made(source: arrow::error::ArrowError) -> FitError {
-    FitError::Arrow { what: "write what stands beside predictions".into(), source }
+    FitError::Arrow { what: "write prediction details".into(), source }
 }

@@ -1,4 +1,4 @@
-//! Describes the rows that a model scores, for the planner ([`ScoringInput`]).
+//! Scoring input: describes the rows that a model scores to the planner ([`ScoringInput`]).
 
 use sheaf_job::{CsvOptions, Job, LabelUse, ScoringInput, TrainingTable};
 
@@ -39,7 +39,8 @@ pub fn pipeline_features(pipeline: &Pipeline) -> Vec<(String, String)> {
     pipeline.inputs.iter().cloned().chain(offset.map(|name| (name.clone(), "float64".to_owned()))).collect()
 }
 
-/// Returns how values were spelled in the CSV table that a model was trained on, if it was trained on exactly one table.
+/// Returns the parsing options of the CSV table that a model was trained on, if there was exactly one table, and
+/// otherwise the defaults.
 pub fn training_spelling(read: &[TableReading]) -> CsvOptions {
     match read {
         [table] => table.csv.as_ref().map_or_else(default_spelling, TextReading::of_values),

@@ -1,4 +1,4 @@
-//! Scoring rows that pass by, batch after batch in their order, where no dataset is made of them.
+//! Streaming scoring: scores Arrow batches one at a time and in order, without creating a dataset.
 
 mod given;
 mod lineage;
@@ -28,11 +28,11 @@ use crate::sql::scoring::{self, JobQuery};
 use crate::sql::{self, QueryShape, TableShape, bundles};
 use crate::types;
 
-/// A [`Scorer`] for batches as another program has them. Shared by threads.
+/// Scores Arrow batches that come from another program. It can be shared between threads.
 pub struct Passing {
     scorer: CompiledScorer,
     given: InputColumns,
-    /// What prepares the rows, where they are those of a table.
+    /// The row-wise `prepare` query, if the input is raw table rows instead of prepared rows.
     prepare: Option<Rowwise>,
     needs: Vec<String>,
     reads: Vec<String>,
@@ -40,11 +40,11 @@ pub struct Passing {
 }
 
 impl Passing {
-    /// Plans the scoring of prepared rows. Key columns are written if the rows have them. `spelling` tells how numbers
-    /// and dates are spelled in text columns.
+    /// Plans the scoring of prepared rows. Key columns are written if the rows have them. `parse_options` specifies how
+    /// numbers and dates are parsed from string columns.
     ///
     /// # Errors
-    /// A column is missing or has a type that cannot be read.
+    /// Returns an error if a column is missing or has an unsupported type.
     pub fn prepared(scorer: &Scorer, rows: &Schema, spelling: &CsvOptions, session: &SessionContext) -> Result<Self, FitError> {
         let rows = flat_schema(rows)?;
         let scorer = with_keys_of(scorer, &rows);
@@ -67,10 +67,11 @@ impl Passing {
         Ok(Self { scorer: compiled, given, prepare: None, needs: predicting(&scorer), reads: inputs, tally: None })
     }
 
-    /// Plans the scoring of rows of the one table that a job reads, through the job's query. `now_ns` is the job's time.
+    /// Plans the scoring of rows of a job's only table, through the job's query. `now_ns` is the job's timestamp.
     ///
     /// # Errors
-    /// The query needs more than one table or row at a time, or a column is missing or has a type that cannot be read.
+    /// Returns an error if the query reads several tables or is not row-wise, or if a column is missing or has an
+    /// unsupported type.
     pub async fn of_table(
         scorer: &Scorer,
         job: &Job,
@@ -113,31 +114,33 @@ impl Passing {
         Ok(Self { scorer: compiled, given, prepare: Some(prepare), needs, reads, tally: None })
     }
 
-    /// The same, counting what it scores into a tally of the scorer's watch.
+    /// Adds the scored rows to the drift counts in `tally`.
     #[must_use]
     pub fn counting(self, tally: Option<Arc<Mutex<Tally>>>) -> Self {
         Self { tally, ..self }
     }
 
-    /// The given columns on which predictions depend.
+    /// Returns the input columns that the predictions depend on.
     pub fn needs(&self) -> &[String] {
         &self.needs
     }
 
-    /// Those, and the ones that are carried along or slice.
+    /// Returns all input columns that are read: the required ones, plus those copied to the output or used for
+    /// monitoring slices.
     pub fn reads(&self) -> &[String] {
         &self.reads
     }
 
-    /// Columns that come out, as [`CompiledScorer::schema`] has them. All are nullable if a query may drop rows.
+    /// Returns the output schema, as described for [`CompiledScorer::schema`]. All columns are nullable if a query may
+    /// drop rows.
     pub fn schema(&self) -> SchemaRef {
         if self.prepare.is_some() { nullable(&self.scorer.schema()) } else { self.scorer.schema() }
     }
 
-    /// Scores rows: one for each, in their order. Rows that the query drops get nulls.
+    /// Returns one output row for each input row, in order. Rows that the query drops get nulls.
     ///
     /// # Errors
-    /// Where a value does not fit the type that its column was trained with.
+    /// Returns an error if a value cannot be converted to the type that its column had in training.
     pub fn score(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
         let given = self.given.read(rows)?;
         let Some(prepare) = &self.prepare else { return self.score_prepared(&given) };
@@ -190,7 +193,7 @@ async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: 
     let all = Arc::new(Schema::new(flat_schema(rows)?.fields().iter().map(field).collect::<Vec<_>>()));
     let shapes = [TableShape { name: table.name.clone(), schema: Arc::clone(&all), provider: None }];
     let mut adapted = JobQuery::new(job)?;
-    // Its warnings are about JSON files only.
+    // Ignore the warnings, which apply only to JSON files.
     scoring::adapt(session, job, (&shapes, &[]), &mut adapted, now_ns).await;
     let JobQuery { path, text, views } = adapted;
     let query = sql::plan(session, &shapes, &views, &text, &job.params, now_ns, &path).await?.unordered(&path);
@@ -207,12 +210,12 @@ fn nullable(schema: &Schema) -> SchemaRef {
     Arc::new(Schema::new(schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect::<Vec<_>>()))
 }
 
-/// The prepared columns that the features are made of.
+/// Returns the prepared columns that the features are computed from.
 fn predicting(scorer: &Scorer) -> Vec<String> {
     crate::view::View::scoring(&scorer.pipeline).inputs()
 }
 
-/// Of the columns that identify a row, and of those that slice, only those which are there.
+/// Restricts the scorer's key and monitoring slice columns to those present in `rows`.
 fn with_keys_of(scorer: &Scorer, rows: &Schema) -> Scorer {
     let there = |name: &&String| rows.column_with_name(name).is_some();
     Scorer { key: scorer.key.iter().filter(there).cloned().collect(), ..scorer.clone() }.watching(scorer.watch.clone(), rows)
@@ -220,8 +223,8 @@ fn with_keys_of(scorer: &Scorer, rows: &Schema) -> Scorer {
 
 fn not_by_row(job: &Job) -> FitError {
     let names: Vec<&str> = job.tables.iter().filter(|t| t.sql.is_none()).map(|t| t.name.as_str()).collect();
-    let message = format!("the model's query over {} does not go row by row, so no rows can pass through it", names.join(", "));
-    JobError::at("prepare", message).hint("score files: sheaf predict MODEL --table NAME=PATH --to DIR").into()
+    let message = format!("the model's query over {} cannot be evaluated row by row, so rows cannot be scored as a stream", names.join(", "));
+    JobError::at("prepare", message).hint("score files instead: sheaf predict MODEL --table NAME=PATH --to DIR").into()
 }
 
 fn unreadable(error: &DataFusionError) -> FitError {

@@ -66,7 +66,7 @@ pub struct BucketEncoder {
     open_query: Option<SortedRows>,
     /// The number of rows of that query that were dropped, because it is too long and will be rejected.
     dropped_rows: usize,
-    /// The place of the last row, and the number of identical rows before it.
+    /// The sort hash of the last row, and the number of identical rows before it.
     last_row: Option<(u128, u64)>,
     /// The number of rows in the open row group.
     group_rows: usize,

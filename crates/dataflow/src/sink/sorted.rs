@@ -19,7 +19,8 @@ use crate::rowid::RowValues;
 pub struct SortedRows {
     /// The rows.
     pub batch: RecordBatch,
-    /// The hash whose top bits are each row's bucket: that of the ranking query if there is one, otherwise the place.
+    /// The hash whose top bits select each row's bucket: that of the ranking query if there is one, otherwise the sort
+    /// hash.
     pub(super) buckets: ScalarBuffer<u128>,
     /// The hash of each row's key, or of its content if there is no key.
     pub(super) places: ScalarBuffer<u128>,

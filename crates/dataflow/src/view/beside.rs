@@ -1,5 +1,6 @@
-//! Columns that stand beside the features where a model is measured. They are made of prepared columns as they are, whatever steps do
-//! with these.
+//! Auxiliary columns that are encoded next to the features for model evaluation.
+//!
+//! They are computed from the original prepared columns, regardless of any feature steps.
 
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
@@ -14,15 +15,16 @@ use crate::features::distinct::distinct_texts;
 use crate::queries;
 use crate::split::Grouped;
 
-/// Where the values of such a column come from.
+/// The source of an auxiliary column.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Beside {
-    /// A prepared column as canonical text.
+    /// A prepared column as canonical strings.
     Text(String),
-    /// A whole number below 2⁵³ by which a row draws: of its id, or of its value in a prepared column.
+    /// A pseudorandom integer below 2^53 for resampling, derived from the row ID or from the row's value in a prepared
+    /// column.
     Lot(Option<String>),
-    /// What an aggregate of a measure takes of each row.
+    /// The argument of an aggregate in a custom metric.
     Term(Box<Term>),
 }
 

@@ -1,5 +1,7 @@
-//! A view compiled for the batches of one prepared dataset: inputs are cast to what was planned, steps
-//! run, rows are grouped by segment, and columns become plain vectors.
+//! Shard encoding: an encoding specification (view) compiled for the batches of one prepared dataset.
+//!
+//! Encoding casts the inputs to their planned types, runs the feature steps, groups the rows by data split, and
+//! converts the Arrow arrays to plain vectors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,12 +29,12 @@ use crate::target::transform_value;
 use crate::view::beside::CompiledBeside;
 use crate::view::{Output, RowIds, Source, Test, View};
 
-/// A [`View`] ready to encode; shared by threads.
+/// A compiled [`EncodingSpec`], which can be shared between threads.
 pub struct CompiledView {
     view: View,
     schema: Schema,
     prepared: SchemaRef,
-    /// Position in the batch, name, type to be read as: what steps start from.
+    /// The input columns of the feature steps.
     starts: Vec<Reading>,
     ops: Vec<Ready>,
     target: Option<Reading>,
@@ -41,24 +43,24 @@ pub struct CompiledView {
     query: Option<Reading>,
     split: Option<Reading>,
     folds_by: Option<Reading>,
-    /// The column by which encoders draw their folds.
+    /// The group column by which target encoders assign their folds.
     group: Option<Reading>,
     ids: Vec<Reading>,
     filters: BTreeMap<String, Condition>,
-    /// Of each output that stands beside the steps.
+    /// For each output, its compiled form if it is an auxiliary column.
     beside: Vec<Option<CompiledBeside>>,
-    /// Asked once: finding out copies every vocabulary.
+    /// Cached, because computing it clones every vocabulary.
     reads_row_ids: bool,
 }
 
-/// A prepared column and how it is read.
+/// Reads one prepared column from batches, converting it to a given type.
 pub(crate) struct Reading {
     at: usize,
     name: String,
     pub ty: Type,
 }
 
-/// A row-wise condition over prepared columns.
+/// A compiled row-wise predicate over prepared columns.
 struct Condition {
     reads: Vec<Reading>,
     compiled: Compiled,
@@ -71,7 +73,7 @@ impl CompiledView {
         let positions = crate::types::index_by_name(&prepared);
         let start = |name: &String| match types.get(name) {
             Some(ty) => check_reading(&prepared, positions.get(name.as_str()).copied(), name, Some(*ty)),
-            None => Err(FitError::Data(format!("the pipeline reads `{name}` but does not list it; it was changed or damaged"))),
+            None => Err(FitError::Data(format!("the pipeline reads `{name}` but does not list it as an input; it is corrupt or was modified"))),
         };
         let starts = inputs.iter().map(start).collect::<Result<_, _>>()?;
         let role = |name: Option<&str>, ty: Option<Type>| name.map(|n| reading(&prepared, n, ty)).transpose();
@@ -104,12 +106,12 @@ impl CompiledView {
         })
     }
 
-    /// The schema of the shards that come out.
+    /// Returns the schema of the encoded shards.
     pub fn schema(&self) -> &Schema {
         &self.schema
     }
 
-    /// Rows so far whose category no training row had, by column.
+    /// Returns, for each column, the number of rows so far with a category that was not seen in training.
     pub fn unknown_categories(&self) -> BTreeMap<String, u64> {
         let lookups = self.ops.iter().filter_map(|op| match op {
             Ready::Slots(lookup) => Some(lookup.unknown()),
@@ -118,18 +120,19 @@ impl CompiledView {
         lookups.filter(|(_, n)| *n > 0).map(|(c, n)| (c.to_string(), n)).collect()
     }
 
-    /// Encodes one shard. Rows are grouped by segment, in their order inside each.
+    /// Encodes one shard. Rows are grouped by split and retain their order within each split.
     pub fn encode(&self, shard: &PreparedShard) -> Result<EncodedShard, FitError> {
         let (whole, frame) = self.encode_whole(shard)?;
-        whole.seen(&frame, self.view.held_out).ok_or_else(|| FitError::Data("the split has no such fold".into()))
+        whole.seen(&frame, self.view.held_out).ok_or_else(|| FitError::Data("the held-out fold does not exist".into()))
     }
 
-    /// Encodes one shard for whoever keeps its columns for several folds: what each of them sees, the frame says.
+    /// Encodes one shard with all of its folds, so that it can be cached once for cross-validation. The returned frame
+    /// gives the row range of each fold.
     pub fn encode_whole(&self, shard: &PreparedShard) -> Result<(EncodedShard, Frame), FitError> {
         self.encode_by(shard, group)
     }
 
-    /// Encodes one shard with its rows as they stand, which belong to no segment then.
+    /// Encodes one shard in its original row order, ignoring the splits.
     pub(crate) fn encode_in_order(&self, shard: &PreparedShard) -> Result<EncodedShard, FitError> {
         self.encode_by(shard, Grouped::nothing).map(|(encoded, _)| encoded)
     }
@@ -153,7 +156,7 @@ impl CompiledView {
         }
     }
 
-    /// Positions and types must be those the view was compiled for; names of types may differ in metadata.
+    /// Checks that the batch has the column names and types that the view was compiled for. Metadata may differ.
     fn same_columns(&self, batch: &RecordBatch) -> Result<(), FitError> {
         let same = |(a, b): (&Arc<_>, &Arc<_>)| {
             let (a, b): (&arrow::datatypes::Field, &arrow::datatypes::Field) = (a, b);
@@ -163,10 +166,10 @@ impl CompiledView {
         if ours.len() == theirs.len() && ours.iter().zip(theirs.iter()).all(same) {
             return Ok(());
         }
-        Err(FitError::Data("the columns of a batch are not those that the view was compiled for".into()))
+        Err(FitError::Data("the batch schema differs from the one that the encoding was compiled for".into()))
     }
 
-    /// Which rows stay; `None`: all.
+    /// Returns the mask of the rows that pass the filter and have no null ID column, or `None` if no rows are filtered.
     fn kept(&self, batch: &RecordBatch) -> Result<Option<BooleanArray>, FitError> {
         let mut keep = match &self.view.filter {
             Some(filter) => Some(self.condition(filter, batch)?),
@@ -180,10 +183,10 @@ impl CompiledView {
         Ok(keep)
     }
 
-    /// True where a condition is true; null is false.
+    /// Evaluates a predicate, treating null as false.
     fn condition(&self, sql: &str, batch: &RecordBatch) -> Result<BooleanArray, FitError> {
         let Some(condition) = self.filters.get(sql) else {
-            return Err(FitError::Data(format!("condition `{sql}` was not compiled")));
+            return Err(FitError::Data(format!("predicate `{sql}` was not compiled")));
         };
         let arrays = condition.reads.iter().map(|r| r.read(batch)).collect::<Result<_, _>>()?;
         let values = condition.compiled.evaluate(arrays, batch.num_rows())?;
@@ -206,7 +209,7 @@ impl CompiledView {
         let places = self.view.split.places(rows, row_ids, text.as_ref())?;
         let groups = self.folds_by.as_ref().map(|r| r.read(batch)).transpose()?;
         let places = self.view.split.with_folds(places, row_ids, groups.as_ref())?;
-        // By time rows are known by it, and learn from those before them.
+        // In a split by time, row IDs encode the timestamp, so that target encoders use only earlier rows.
         let times = self.view.split.time_ids(text.as_ref())?;
         let (own_ids, row_ids) = (row_ids, times.as_deref().unwrap_or(row_ids));
         let trains = |row: usize| {
@@ -282,7 +285,7 @@ impl CompiledView {
         transformed.collect::<Result<_, _>>().map(Some)
     }
 
-    /// Weight or offset; a null is an error.
+    /// Reads the weight or offset column. A null is an error.
     fn role(&self, role: &str, reading: &Option<Reading>, batch: &RecordBatch) -> Result<Option<Vec<f64>>, FitError> {
         let Some(reading) = reading else { return Ok(None) };
         let values = numbers(&reading.read(batch)?, reading.ty);
@@ -318,7 +321,7 @@ impl Reading {
         queries::ids(&self.read(batch)?).map_err(|e| FitError::Data(e.to_string()))
     }
 
-    /// Number of each row's query, where no query stands in several segments.
+    /// Returns the number of each row's ranking group. Fails if a group has rows in several splits.
     fn queries(&self, batch: &RecordBatch, segments: &[Segment]) -> Result<Vec<u32>, FitError> {
         let column = self.read(batch)?;
         let numbers = queries::numbers(&queries::ids(&column).map_err(|e| FitError::Data(e.to_string()))?);
@@ -327,16 +330,17 @@ impl Reading {
     }
 }
 
-/// Finds a column; `ty` is the type it must be readable as, or its own.
+/// Returns a reader for the column `name`, which converts it to `ty` if given. Fails if the column is missing or
+/// incompatible.
 pub(crate) fn reading(prepared: &SchemaRef, name: &str, ty: Option<Type>) -> Result<Reading, FitError> {
     check_reading(prepared, prepared.column_with_name(name).map(|(at, _)| at), name, ty)
 }
 
-/// Does the same as [`reading`] for a caller that has already looked up the position of the column.
+/// Like [`column_reader`], for a caller that has already looked up the position of the column.
 fn check_reading(prepared: &SchemaRef, position: Option<usize>, name: &str, ty: Option<Type>) -> Result<Reading, FitError> {
     let Some((at, field)) = position.map(|at| (at, prepared.field(at))) else {
         let names = prepared.fields().iter().map(|f| f.name().as_str());
-        let hint = meant(name, names, "the rows have");
+        let hint = meant(name, names, "available columns:");
         return Err(FitError::Data(format!("column `{name}` not found; {hint}")));
     };
     let own = Type::of(field.data_type());
@@ -346,12 +350,12 @@ fn check_reading(prepared: &SchemaRef, position: Option<usize>, name: &str, ty: 
         (_, ty) => {
             let has = type_name(field.data_type());
             let wants = ty.map_or("a plain column".to_string(), Type::name);
-            Err(FitError::Data(format!("column `{name}` is {has}, {wants} is needed; cast it in `prepare`")))
+            Err(FitError::Data(format!("column `{name}` is {has}, but {wants} is needed; cast it in `prepare`")))
         }
     }
 }
 
-/// Compiles every filter once.
+/// Compiles each predicate of the view.
 fn conditions(view: &View, prepared: &SchemaRef, session: &SessionContext) -> Result<BTreeMap<String, Condition>, FitError> {
     let mut out = BTreeMap::new();
     for sql in view.conditions() {
@@ -365,7 +369,7 @@ fn conditions(view: &View, prepared: &SchemaRef, session: &SessionContext) -> Re
     Ok(out)
 }
 
-/// Numbers in the order of their segments. Columns of floats are read where they stand.
+/// Encodes a numeric column in split order. Float arrays are read directly, without an intermediate copy.
 fn numeric(array: &ArrayRef, ty: Type, grouped: &Grouped) -> Column {
     match ty {
         Type::Float32 => {
@@ -386,7 +390,7 @@ fn numeric(array: &ArrayRef, ty: Type, grouped: &Grouped) -> Column {
     }
 }
 
-/// f32 where every value round-trips, else f64; a missing value is the one quiet NaN.
+/// Stores the values as `f32` if that is lossless, and otherwise as `f64`. Missing values become the canonical NaN.
 fn floats(values: Vec<f64>) -> Column {
     if values.iter().all(|v| v.is_nan() || f64::from(*v as f32).to_bits() == v.to_bits()) {
         return Column::F32(values.into_iter().map(|v| if v.is_nan() { f32::NAN } else { v as f32 }).collect());
@@ -397,7 +401,7 @@ fn floats(values: Vec<f64>) -> Column {
 fn flags(test: &Test, columns: &Columns, rows: usize) -> Result<Vec<f32>, FitError> {
     let flag = |set: bool| if set { 1.0 } else { 0.0 };
     match test {
-        // A condition is looked at over the batch.
+        // The caller evaluates SQL predicates against the original batch.
         Test::Row | Test::True(_) => Ok(vec![1.0; rows]),
         Test::Null(column) => {
             let (array, _) = plain(columns, column)?;
@@ -421,7 +425,7 @@ fn hash_column(array: &ArrayRef, ty: Type, hashers: &mut [ValueHasher]) {
         Type::Decimal(_, scale) => {
             hashers.iter_mut().zip(array.as_primitive::<Decimal128Type>().values()).for_each(|(h, v)| h.decimal(*v, scale));
         }
-        // The canonical text is as distinct as the value.
+        // Distinct values have distinct canonical strings.
         _ => each_text(array, ty, |row, text| match text {
             Some(text) => hashers[row].bytes(text.as_bytes()),
             None => hashers[row].null(),
@@ -429,7 +433,7 @@ fn hash_column(array: &ArrayRef, ty: Type, hashers: &mut [ValueHasher]) {
     }
 }
 
-/// The one message for null weights and offsets.
+/// Returns the error for a weight or offset column with nulls.
 pub(crate) fn role_error(role: &str, column: &str, nulls: u64, rows: u64) -> FitError {
     FitError::Data(format!("{role} `{column}` has {nulls} nulls in {rows} rows; fill them or remove these rows in `prepare`"))
 }

@@ -1,6 +1,7 @@
-//! The parts that a view's shards are put together from. Views overlap: a profile, a fit and a training read
-//! the same columns. A part has a name that says all that its values depend on, so that whoever keeps parts
-//! makes each of them once, whichever view asks first.
+//! Cache keys for the parts of an encoded shard.
+//!
+//! Views overlap: profiling, fitting and training often read the same columns. Each part's key covers everything that
+//! its values depend on, so a worker's cache computes the part once, whichever view requests it first.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -15,26 +16,26 @@ use crate::features::run::{self, Lowered, Typed};
 use crate::features::trace::Trail;
 use crate::view::{RowIds, Source, Test, View};
 
-/// A part of an encoded shard.
+/// A separately cached part of an encoded shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// Number of rows and where segments begin.
+    /// The number of rows and the split boundaries.
     Frame,
     /// A column, by its position among the outputs.
     Column(usize),
-    /// What is learnt.
+    /// The target values.
     Target,
     /// Row weights.
     Weight,
     /// Offsets.
     Offset,
-    /// Queries.
+    /// The ranking groups.
     Query,
     /// Row ids.
     RowIds,
 }
 
-/// What the order and choice of rows depends on.
+/// The portion of a cache key that determines which rows are included, and in what order.
 #[derive(Serialize)]
 struct Frame<'a> {
     split: &'a crate::split::SplitRule,
@@ -42,7 +43,7 @@ struct Frame<'a> {
     not_null: &'a [String],
 }
 
-/// How the values of a column come to be.
+/// The portion of a cache key that determines a column's values.
 #[derive(Serialize)]
 struct Made<'a> {
     kind: &'a str,
@@ -51,13 +52,13 @@ struct Made<'a> {
     reads: Vec<(&'a str, Type)>,
     test: Option<&'a Test>,
     filter: Option<(&'a str, &'a std::collections::BTreeMap<String, Param>)>,
-    /// The fold that trains nothing, where training rows have a form of their own.
+    /// The held-out fold, which affects only cross-fitted columns.
     #[serde(skip_serializing_if = "Option::is_none")]
     held_out: Option<u32>,
 }
 
 impl View {
-    /// The parts of the view's shards, each with its name.
+    /// Returns the parts of the encoded shards, each with its cache key.
     pub fn parts(&self) -> Vec<(Part, String)> {
         let frame = self.frame();
         let mut out = vec![(Part::Frame, text(&"frame"))];
@@ -77,8 +78,10 @@ impl View {
         out.into_iter().map(|(part, made)| (part, format!("{frame}{made}"))).collect()
     }
 
-    /// The view that makes these parts only, of the same rows in the same order. The frame always comes. A view has
-    /// either features or other columns of its steps, so that leaving out some changes none of the rest.
+    /// Returns a view that produces only `parts`, for the same rows in the same order. The frame is always included.
+    ///
+    /// A view outputs either features or other transformed columns, never both, so omitting some does not change the
+    /// others.
     pub fn only(&self, parts: &[Part]) -> View {
         let parts: BTreeSet<Part> = parts.iter().copied().collect();
         let wanted = |part| parts.contains(&part);
@@ -91,7 +94,7 @@ impl View {
             query: self.query.clone().filter(|_| wanted(Part::Query)),
             row_ids: match self.row_ids {
                 RowIds::OfRows | RowIds::OfGroups(_) if !wanted(Part::RowIds) => RowIds::Without,
-                // Columns of ids choose the rows as well.
+                // ID columns also filter the rows, so they must be retained.
                 _ => self.row_ids.clone(),
             },
             ..self.clone()
@@ -105,19 +108,19 @@ impl View {
         };
         let filter = self.filter.as_deref().map(|f| (f, &self.params));
         let frame = text(&Frame { split: &self.split, filter, not_null });
-        // The name of every part repeats it, and a split may list a thousand groups.
+        // Hash a long key, because every part's key repeats it and a split may list a thousand groups.
         if frame.len() > 1024 { format!("{:x}", Sha256::digest(frame)) } else { frame }
     }
 
     fn made(&self, all: &Lowered, trail: &Trail<'_>, positions: &HashMap<&String, usize>, name: &str, source: &Source) -> String {
         let (kind, column, test, filter) = match source {
             Source::Feature => (kind_of(trail, name), name, None, None),
-            // It may hold a whole model.
+            // Hash it, because it may contain an entire model.
             Source::Beside(beside) => return format!("beside {:x}", Sha256::digest(text(beside))),
             Source::Number(column) => (NUMBER, column.as_str(), None, None),
             Source::Text(column) => ("text", column.as_str(), None, None),
             Source::Glimpse(column) => ("glimpse", column.as_str(), None, None),
-            // A tested condition reads parameters as a filter does.
+            // A tested predicate reads parameters, just as a filter does.
             Source::Flag { test: test @ Test::True(_), filter } => {
                 ("flag", "", Some(test), Some((filter.as_deref().unwrap_or_default(), &self.params)))
             }
@@ -137,7 +140,8 @@ impl View {
     }
 }
 
-/// A numeric feature is the number before its trailing affine steps, and so shared with whoever reads that.
+/// Returns the kind of a feature for its cache key. A numeric feature is stored before its trailing affine steps, so it
+/// shares a key with the unscaled column.
 fn kind_of(trail: &Trail<'_>, feature: &str) -> &'static str {
     match trail.follow(feature).feature.kind {
         FeatureKind::Numeric { .. } => NUMBER,
@@ -148,7 +152,7 @@ fn kind_of(trail: &Trail<'_>, feature: &str) -> &'static str {
 const NUMBER: &str = "number";
 
 fn text(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("plain data always serialises")
+    serde_json::to_string(value).expect("plain data always serializes")
 }
 
 #[cfg(test)]

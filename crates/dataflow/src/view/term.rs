@@ -1,4 +1,5 @@
-//! What stands inside an aggregate of a measure: a row-wise expression over prepared columns and what is predicted.
+//! Terms of custom metrics. A term is the argument of an aggregate: a row-wise expression over prepared columns and
+//! predictions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,21 +18,22 @@ use crate::score::{CompiledScorer, Scorer};
 use crate::target::TargetSpec;
 use crate::view::reading;
 
-/// Where a name of an expression has its values from.
+/// The source of a column that a term refers to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Input {
     /// A prepared column.
     Column(String),
-    /// Whether the row is of the positive class.
+    /// Whether the row belongs to the positive class.
     Class,
-    /// Whether it is predicted to be: the same for all rows, since the threshold is applied where terms are summed up.
+    /// Whether the row is predicted as positive. This is a constant: the term is evaluated for both values, and the
+    /// threshold selects one during aggregation.
     Decision,
-    /// The column of that name among the model's predictions.
+    /// The prediction column of the same name.
     Score,
 }
 
-/// A term with all that its values depend on.
+/// A term, with everything needed to evaluate it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Term {
     pub(crate) sql: String,
@@ -64,7 +66,7 @@ impl Term {
     }
 }
 
-/// A [`Term`] ready for batches.
+/// A compiled [`MetricTerm`].
 pub(crate) struct CompiledTerm {
     term: Term,
     expression: Compiled,
@@ -72,7 +74,7 @@ pub(crate) struct CompiledTerm {
 }
 
 impl CompiledTerm {
-    /// Of every row; NaN for null.
+    /// Evaluates the term for every row. Nulls become NaN.
     pub fn values(&self, batch: &RecordBatch) -> Result<Vec<f64>, FitError> {
         let scores = self.scorer.as_ref().map(|scorer| scorer.score(batch)).transpose()?;
         let column = |name: &str, ty: Type| reading(batch.schema_ref(), name, Some(ty))?.read(batch);

@@ -1,4 +1,4 @@
-//! Checks over rows with everything that may be wrong with them: what breaks them is counted and shown, and they are validated.
+//! Data quality checks: counting violations, collecting example rows, and validating the check definitions.
 
 use serde_json::{Value, json};
 use sheaf_dataflow::checks;
@@ -9,7 +9,7 @@ use sheaf_learn::statistics::vocabulary::VocabularyValue;
 use super::{ROWS, batch};
 use crate::fitting::{job, measure, shards};
 
-/// What is wrong with the checks of a job, which are all about prepared rows.
+/// Returns the validation errors of a job's checks, which must all apply to the prepared rows.
 pub fn wrong_checks(job: &Job) -> Vec<String> {
     let errors = checks::Planned::new(job, &checks::groups(job)[0], &batch().schema()).err().unwrap_or_default();
     errors.iter().map(|error| error.to_string()).collect()
@@ -54,16 +54,16 @@ fn checks_count_what_breaks_them() {
         [
             ("filled", false, 58, 400, "`amount` has 58 nulls in 400 rows"),
             ("young", false, old, 134, format!("`age` is not between 0 and 40 in {old} of 134 rows").as_str()),
-            ("ids", true, 0, 400, "holds in 400 rows"),
+            ("ids", true, 0, 400, "passed on 400 rows"),
             ("merchants", false, 70, 80, "`merchant`, `age` repeats in 70 of 80 rows"),
             ("size", false, 1, 400, "400 rows, which is not at least 1000"),
             ("mostly", false, 58, 400, "`amount` is null in 14.500 % of 400 rows, more than 10 %"),
-            ("rarely", true, 0, 400, "holds in 400 rows"),
+            ("rarely", true, 0, 400, "passed on 400 rows"),
             ("ages", false, grown, 400, format!("`age` is none of 0, 1, 2, 3 in {grown} of 400 rows").as_str()),
             ("condition", false, neither, 400, format!("`age < $n OR member` is false in {neither} of 400 rows").as_str()),
         ]
     );
-    // The first rows that break a check, what it is about first.
+    // The examples are the first violating rows, with the checked columns first.
     let look = |at: usize| -> ExamplesOutput {
         serde_json::from_value(measure(&planned.look(&judged[at]).unwrap(), &prepared).unwrap()).unwrap()
     };

@@ -1,4 +1,5 @@
-//! Drives fitting in one process: shards of a batch, programs along the fixed tree. For tests.
+//! Test helpers that fit feature pipelines in one process, by splitting a batch into shards and merging along the
+//! reduction tree.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use arrow::record_batch::RecordBatch;
@@ -14,7 +15,7 @@ use sheaf_job::Job;
 use sheaf_learn::hash::physical_row_id;
 use sheaf_learn::shard::EncodedShard;
 
-/// A job with these parts over the usual ones.
+/// Returns a minimal job with the top-level keys of `parts` added.
 pub fn job(parts: Value) -> Job {
     let mut whole = json!({"version": 1, "name": "test", "seed": 7, "tables": []});
     let whole_object = whole.as_object_mut().unwrap();
@@ -28,12 +29,12 @@ pub fn job(parts: Value) -> Job {
     serde_json::from_value(whole).unwrap()
 }
 
-/// The session that workers have.
+/// Returns a session configured like a worker's.
 pub fn session() -> SessionContext {
     create_session(&Stores::new(StoreOptions::default()).unwrap(), 0)
 }
 
-/// The batch in shards of so many rows.
+/// Splits `batch` into shards of `shard_rows` rows.
 pub fn shards(batch: &RecordBatch, shard_rows: usize) -> Vec<PreparedShard> {
     let starts = (0..batch.num_rows()).step_by(shard_rows);
     let shard = |(index, start): (usize, usize)| {
@@ -44,15 +45,15 @@ pub fn shards(batch: &RecordBatch, shard_rows: usize) -> Vec<PreparedShard> {
     starts.enumerate().map(shard).collect()
 }
 
-/// All shards of a view.
+/// Encodes all shards with `view`.
 pub fn encode(view: &View, shards: &[PreparedShard]) -> Result<Vec<EncodedShard>, FitError> {
     let compiled = view.compile(shards[0].batch.schema(), &session())?;
     shards.iter().map(|s| compiled.encode(s)).collect()
 }
 
-/// The result of a request.
+/// Runs a fit request over `shards` and returns its result.
 pub fn measure(request: &FitRequest, shards: &[PreparedShard]) -> Result<Value, FitError> {
-    // A request must survive the journey to a worker.
+    // Round-trip the request through JSON, as when it is sent to a worker.
     let text = serde_json::to_string(request).unwrap();
     let request: FitRequest = serde_json::from_str(&text).unwrap();
     let read = request.view.inputs();
@@ -70,7 +71,7 @@ pub fn measure(request: &FitRequest, shards: &[PreparedShard]) -> Result<Value, 
     sheaf_learn::program::run(program.as_ref(), &encoded).map_err(|e| FitError::Data(e.to_string()))
 }
 
-/// Fits a job's features over a batch; gives the pipeline, the warnings and the labels of the requests.
+/// Fits a job's features on a batch. Returns the pipeline, the warnings and the labels of the requests.
 pub fn fit(job: &Job, batch: &RecordBatch, shard_rows: usize) -> Result<(Pipeline, Vec<String>, Vec<String>), FitError> {
     let shards = shards(batch, shard_rows);
     let mut fitting = Fitting::new(job, &batch.schema()).map_err(|e| FitError::Job(e[0].clone()))?;
@@ -83,7 +84,7 @@ pub fn fit(job: &Job, batch: &RecordBatch, shard_rows: usize) -> Result<(Pipelin
     Ok((fitting.pipeline(), warnings, labels))
 }
 
-/// All messages of the static validation.
+/// Returns the messages of all static validation errors.
 pub fn errors(job: &Job, batch: &RecordBatch) -> Vec<String> {
     match Fitting::new(job, &batch.schema()) {
         Ok(_) => Vec::new(),

@@ -1,5 +1,7 @@
-//! What every feature step must hold: a row's features are the same in any batch, values that training has not seen are
-//! taken, and constant columns, one training row or none give numbers or an error of the data.
+//! Conformance tests for all feature steps.
+//!
+//! A row's features must be the same in any batch, and values unseen in training must be accepted. Constant columns, a
+//! single training row or no training rows must give finite numbers or a data error.
 
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use sheaf_learn::shard::Column;
 use super::{batches, each};
 use crate::fitting::{fit, session};
 
-/// A job of the step, over the columns that it takes.
+/// Returns a job that applies `step` to suitable columns.
 fn job_of(step: &str) -> Job {
     let (columns, keys) = match step {
         "binarize" | "impute" | "interaction" | "keep" | "normalize" | "polynomial" => ("a, b", "columns: [a, b]"),
@@ -34,7 +36,7 @@ fn job_of(step: &str) -> Job {
         "sparse_vector" => ("pairs", "columns: pairs, size: 16"),
         "categorize" => ("a, b", "columns: [a, b], max_categories: 6"),
         "cyclical" | "date_parts" => ("since", "columns: since, parts: [month, day_of_week]"),
-        other => panic!("say how `{other}` is tried"),
+        other => panic!("add a test configuration for the step `{other}`"),
     };
     let algorithm = if step == "woe" { "logistic_regression" } else { "linear_regression" };
     let text = format!(
@@ -53,7 +55,7 @@ train: {{algorithm: {algorithm}}}
     read(&source, &Overrides::default()).unwrap_or_else(|errors| panic!("{}", render(&source, &errors, false))).job
 }
 
-/// Rows whose features have so many values; the first ones train.
+/// Returns `rows` rows whose features have `values` distinct values. The first `training` rows are in the train split.
 fn table(rows: usize, values: usize, training: usize) -> RecordBatch {
     let value = || (0..rows).map(move |row| row % values);
     let part = (0..rows).map(|row| if row < training { "train" } else { "test" });
@@ -69,7 +71,7 @@ fn table(rows: usize, values: usize, training: usize) -> RecordBatch {
     RecordBatch::try_from_iter(columns).unwrap()
 }
 
-/// Of each row its slots, and the bits of their values.
+/// Returns each row's feature indices and the bit patterns of their values.
 fn features(view: &CompiledView, batch: &RecordBatch) -> Vec<Vec<(u32, u64)>> {
     let shard = view.encode(&PreparedShard { index: 0, batch: batch.clone(), row_ids: vec![0; batch.num_rows()] }).unwrap();
     let cells = |column: &Column, row: usize| match (column, column.number(row)) {
@@ -91,7 +93,7 @@ fn seen_and_unseen_values_have_the_same_features_in_any_batch() {
         let (pipeline, _, _) = fit(&job_of(step), &training, 64).unwrap();
         let view = View::scoring(&pipeline).compile(later.schema(), &session).unwrap();
         let whole = features(&view, &later);
-        // An unseen category has no place in an order: it is missing.
+        // Ordinal encoding has no code for an unseen category, so it is missing.
         assert_eq!(are_numbers(&whole), step != "ordinal", "{step}: {:?}", &whole[..13]);
         for (start, rows) in batches() {
             assert!(features(&view, &later.slice(start, rows)) == whole[start..start + rows], "{step}: {rows} rows from {start}");
@@ -99,14 +101,14 @@ fn seen_and_unseen_values_have_the_same_features_in_any_batch() {
     });
 }
 
-/// Every step is fitted on constant columns of which so many rows train.
+/// Fits every step on constant columns with `training` training rows, and asserts finite features or a data error.
 fn assert_answered(training: usize) {
     let (batch, session) = (table(40, 1, training), session());
     each(STEPS.iter().map(|step| step.name), |step| match fit(&job_of(step), &batch, 16) {
         Ok((pipeline, _, _)) => {
             let (shifts, scales) = affine(&pipeline.schema);
             assert!(shifts.iter().chain(&scales).all(|x| x.is_finite()), "{step}: {shifts:?} {scales:?}");
-            // JSON has no NaN: what is stored must be read again.
+            // JSON has no NaN, so check that the stored form can be read back.
             let view: View = serde_json::from_str(&serde_json::to_string(&View::scoring(&pipeline)).unwrap()).unwrap();
             assert!(are_numbers(&features(&view.compile(batch.schema(), &session).unwrap(), &batch)), "{step}");
         }

@@ -1,4 +1,4 @@
-//! What the tests of this crate share: small files, jobs, and readers that collect.
+//! Shared test helpers: small input files, jobs, and functions that read whole datasets.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fs::File;
@@ -25,6 +25,7 @@ use sheaf_job::Job;
 /// 2026-11-01T12:34:56Z.
 pub const NOW_NS: i64 = 1_793_536_496_000_000_000;
 
+/// A temporary directory, and stores that are confined to it.
 pub struct Folder {
     pub dir: tempfile::TempDir,
     pub stores: Stores,
@@ -50,7 +51,7 @@ impl Folder {
     }
 }
 
-/// A job over the table `t` at a location, with more keys.
+/// Returns a job over the table `t` at `location`, with the top-level keys of `more` added.
 pub fn job(location: &str, more: Value) -> Job {
     let mut job = json!({"version": 1, "name": "test", "tables": [{"name": "t", "path": location}]});
     for (key, value) in more.as_object().unwrap() {
@@ -59,7 +60,7 @@ pub fn job(location: &str, more: Value) -> Job {
     serde_json::from_value(job).unwrap()
 }
 
-/// Rows `start..start + rows` of an endless table with every kind of column.
+/// Returns rows `start..start + rows` of an unbounded synthetic table with the common column types.
 pub fn rows(start: i64, rows: i64) -> RecordBatch {
     let ids = || start..start + rows;
     let amount = |i: i64| (i % 11 != 0).then(|| (i * 37 % 1009) as f64 / 8.0 - 20.0);
@@ -83,7 +84,7 @@ pub fn write_parquet(path: &Path, batch: &RecordBatch, group_rows: usize) {
     writer.close().unwrap();
 }
 
-/// A folder of seven files with uneven row groups; gives the number of rows.
+/// Writes a directory of seven files with uneven row groups, and returns the number of rows.
 pub fn write_table(folder: &Folder, name: &str) -> i64 {
     let files = [(700, 200), (1, 10), (1300, 333), (2048, 512), (97, 97), (3000, 1999), (10_000, 9000)];
     let mut start = 0;
@@ -95,12 +96,13 @@ pub fn write_table(folder: &Folder, name: &str) -> i64 {
     start
 }
 
-/// Plans a job and meets its needs.
+/// Plans a job and runs its required passes, so that shards can be read.
 pub async fn ready(folder: &Folder, job: &Job) -> Dataset {
     let planned = plan::plan(job, &folder.stores, NOW_NS).await.unwrap();
     meet(planned, &folder.stores, &folder.location("area")).await.unwrap()
 }
 
+/// Runs the counting or materialization pass that `planned` requires.
 pub async fn meet(planned: Planned, stores: &Stores, area: &str) -> Result<Dataset, DataError> {
     match planned.needs {
         Needs::Nothing => Ok(planned.dataset),
@@ -129,7 +131,7 @@ pub async fn read_all(dataset: &Dataset, stores: &Stores) -> Vec<PreparedShard> 
     read(dataset, stores, 0..dataset.shards()).await.unwrap()
 }
 
-/// All rows of shards as one batch.
+/// Concatenates the rows of `shards` into one batch.
 pub fn concat(shards: &[PreparedShard]) -> RecordBatch {
     let batches: Vec<_> = shards.iter().map(|s| s.batch.clone()).collect();
     concat_batches(&batches[0].schema(), &batches).unwrap()
@@ -139,7 +141,7 @@ pub fn ids(shards: &[PreparedShard]) -> Vec<u128> {
     shards.iter().flat_map(|s| s.row_ids.clone()).collect()
 }
 
-/// The error of planning a job.
+/// Returns the error from planning a job, and panics if planning succeeds.
 pub async fn plan_error(folder: &Folder, job: &Job) -> DataError {
     match plan::plan(job, &folder.stores, NOW_NS).await {
         Ok(planned) => panic!("planned: {}", planned.explain),

@@ -1,29 +1,31 @@
-//! Injected attacks: each block of rows may hold one card-testing burst (a stolen number tried out with
-//! tiny online amounts within minutes) and one takeover (few large online purchases on an odd device).
-//! Where they lie is a function of seed and block, so any row can ask alone whether it belongs to one.
+//! Injected fraud attacks.
+//!
+//! Each block of rows may contain one card-testing burst (many tiny online payments with a stolen number) and one
+//! account takeover (a few large online purchases from an unusual device). Their positions are a function of the seed
+//! and the block, so each row can be generated independently.
 
 use super::super::draw::{Keys, below};
 
-/// Rows in a block.
+/// Number of rows in a block.
 pub const BLOCK: u64 = 2_048;
 
-/// How an attack works.
+/// Type of attack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Many tiny payments in a row.
+    /// Card testing: many tiny payments in quick succession.
     Testing,
-    /// A few large ones, spread over the block.
+    /// Account takeover: a few large payments, spread over the block.
     Takeover,
 }
 
 /// One attack on one card.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Attack {
-    /// How it works.
+    /// Type of the attack.
     pub kind: Kind,
-    /// The card attacked.
+    /// Index of the attacked card.
     pub card: u64,
-    /// Rank of the merchant where numbers are tried out.
+    /// Popularity rank of the merchant used for card testing.
     pub merchant_rank: u64,
     first: u64,
     stride: u64,
@@ -31,26 +33,27 @@ pub struct Attack {
 }
 
 impl Attack {
-    /// Which payment of the attack (0, 1, …) stands `offset` rows into the block, if any.
+    /// Returns the index of the attack's payment at row `offset` of the block, or `None` if that row is not part of the
+    /// attack.
     pub fn payment(&self, offset: u64) -> Option<u64> {
         let from_first = offset.checked_sub(self.first)?;
         (from_first % self.stride == 0 && from_first / self.stride < self.length).then_some(from_first / self.stride)
     }
 }
 
-/// Finds the attacks of a block.
+/// Generates the attacks of each block.
 pub struct Attacks {
     keys: Keys<6>,
     cards: u64,
 }
 
 impl Attacks {
-    /// Attacks on `cards` cards under `seed`.
+    /// Creates a generator for attacks on `cards` cards.
     pub fn new(seed: u64, cards: u64) -> Self {
         Self { keys: Keys::new(seed, "generate card-fraud attack"), cards }
     }
 
-    /// The attacks of one block: about 0.04 % of all rows test cards, about 0.02 % are takeovers.
+    /// Returns the attacks in a block. About 0.04% of all rows are card testing, and about 0.02% are takeovers.
     pub fn of_block(&self, block: u64) -> [Option<Attack>; 2] {
         let draws = self.keys.at(block);
         let attack = |slot: usize, chance: f64, kind: Kind, stride: u64, (least, span): (u64, u64)| {

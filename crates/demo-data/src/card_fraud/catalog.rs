@@ -1,32 +1,33 @@
-//! The invented world of card payments: categories, channels, countries and the merchants in them.
-//! Constants only; who draws from them is `mod.rs`.
+//! Fictional reference data for `card-fraud`: merchant categories, payment channels and countries.
+//!
+//! This module contains only constants. The parent module samples from them.
 
 /// One merchant category.
 pub struct Category {
-    /// Value of the column.
+    /// Value of the `category` column.
     pub name: &'static str,
-    /// Share of transactions; all shares add up to 1.
+    /// Fraction of transactions; the fractions sum to 1.
     pub share: f64,
     /// Mean of ln(amount).
     pub mean: f64,
     /// Standard deviation of ln(amount).
     pub spread: f64,
-    /// What the category adds to the logit of fraud.
+    /// Contribution of the category to the fraud logit.
     pub risk: f64,
-    /// Shares of the channels, in the order of [`CHANNELS`].
+    /// Fraction of transactions per channel, in the order of [`CHANNELS`].
     pub channels: [f64; 4],
 }
 
-/// Ways of paying.
+/// Payment channels.
 pub const CHANNELS: [&str; 4] = ["chip", "contactless", "online", "swipe"];
 /// Index of `online`.
 pub const ONLINE: usize = 2;
 /// Index of `swipe`.
 pub const SWIPE: usize = 3;
 
-/// Index of `digital_goods`, where stolen numbers are tried out.
+/// Index of `digital_goods`, the category used for card testing.
 pub const DIGITAL_GOODS: usize = 10;
-/// Categories where a taken-over account is emptied: goods that can be sold on.
+/// Categories used in account takeovers, whose goods are easy to resell.
 pub const RESOLD: [usize; 4] = [4, 5, 7, 11];
 
 const fn category(name: &'static str, share: f64, (mean, spread): (f64, f64), risk: f64, channels: [f64; 4]) -> Category {
@@ -49,10 +50,10 @@ pub const CATEGORIES: [Category; 12] = [
     category("jewellery", 0.01, (5.4, 1.00), 0.9, [0.55, 0.10, 0.30, 0.05]),
 ];
 
-/// Merchants in each category; their ids are `category · MERCHANTS + rank`, scattered.
+/// Number of merchants per category. A merchant's ID is a scrambled form of `category * MERCHANTS + rank`.
 pub const MERCHANTS: u64 = 500;
 
-/// Countries with their share of card holders; all shares add up to 1.
+/// Countries with their fraction of cardholders; the fractions sum to 1.
 pub const COUNTRIES: [(&str, f64); 20] = [
     ("DE", 0.310),
     ("FR", 0.155),

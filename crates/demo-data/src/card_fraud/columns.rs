@@ -1,4 +1,4 @@
-//! The columns of `card-fraud` and how rows become a record batch.
+//! Arrow schema and record batch conversion for `card-fraud`.
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -6,7 +6,7 @@ use arrow::datatypes::{DataType, SchemaRef};
 use super::super::arrays::{self, floats, floats_or_null, ints, ints_or_null, longs, moments, texts, truths};
 use super::{CATEGORIES, CHANNELS, COUNTRIES, Row};
 
-/// Fifteen columns; the four that may be null say so.
+/// Returns the schema: 15 columns, of which four are nullable.
 pub fn schema() -> SchemaRef {
     arrays::schema(&[
         ("transaction_id", DataType::Int64, false),
@@ -27,7 +27,7 @@ pub fn schema() -> SchemaRef {
     ])
 }
 
-/// Rows as a batch of [`schema`].
+/// Converts transactions to a record batch with [`schema`].
 pub fn batch(rows: &[Row]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),

@@ -1,9 +1,10 @@
-//! `card-fraud`: card transactions of half a year, in order of time, with 0.2–0.5 % fraud. Fraud comes
-//! from three places: a noisy logit of what the row shows (night, amount, distance, channel, country,
-//! velocity, device, merchant), injected attacks, and a few cases that nothing explains.
+//! Fraud detection dataset (`card-fraud`): six months of card transactions in time order, with 0.2–0.5% fraud.
 //!
-//! Every value is a function of (seed, number of rows, row); the number of rows sets only the distance
-//! in time from row to row and how many cards there are.
+//! Fraud has three sources: a noisy logistic model of the row's features (night, amount, distance, channel, country,
+//! velocity, device, merchant), injected attacks, and a few purely random cases.
+//!
+//! Every value is a function of (seed, number of rows, row index). The number of rows only determines the time between
+//! rows and the number of cards.
 
 mod attack;
 mod catalog;
@@ -22,15 +23,15 @@ use self::rhythm::Rhythm;
 use super::Table;
 use super::draw::{Draws, Keys, below, exponential, hundredths, normal, pick, poisson, tenths, zipf};
 
-/// The one table.
+/// Table names.
 pub const TABLES: &[&str] = &["transactions"];
 
-/// The dataset of `rows` transactions under `seed`.
+/// Returns the table generator for `rows` transactions.
 pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn Table>> {
     vec![Box::new(CardFraud::new(rows, seed))]
 }
 
-/// Slots of a row's draws; each gives two uniforms.
+/// Indices of a row's random streams. Each stream gives two uniform samples.
 mod slot {
     pub const TIME: usize = 0;
     pub const CARD: usize = 1;
@@ -48,9 +49,9 @@ mod slot {
     pub const ALL: usize = 13;
 }
 
-/// Logit of fraud of the dullest transaction.
+/// Intercept of the fraud logit.
 const INTERCEPT: f64 = -10.0;
-/// Share of frauds that nothing in the row explains.
+/// Probability that a transaction is fraudulent regardless of its features.
 const UNEXPLAINED: f64 = 0.0001;
 
 /// One transaction.
@@ -73,15 +74,15 @@ pub(super) struct Row {
     fraud: bool,
 }
 
-/// What stays the same for a card.
+/// Attributes that are constant for a card.
 struct Card {
     country: usize,
     age: Option<i32>,
-    /// Mean number of further transactions within 24 hours.
+    /// Mean number of other transactions within 24 hours.
     activity: f64,
 }
 
-/// The dataset for one seed and size.
+/// Generator of the `transactions` table for one seed and size.
 pub struct CardFraud {
     rows: u64,
     cards: u64,
@@ -93,7 +94,7 @@ pub struct CardFraud {
 }
 
 impl CardFraud {
-    /// A dataset of `rows` transactions on a twentieth as many cards (at least 500).
+    /// Creates a generator for `rows` transactions, with one card per 20 transactions and at least 500 cards.
     pub fn new(rows: u64, seed: u64) -> Self {
         let cards = (rows / 20).max(500);
         Self {
@@ -119,7 +120,8 @@ impl CardFraud {
         }
     }
 
-    /// What the merchant adds to the logit: one in twenty-five outside the popular ones is careless.
+    /// Returns the merchant's contribution to the logit. 4% of the merchants outside the top ten of a category are
+    /// high-risk.
     fn merchant_risk(&self, category: usize, rank: u64) -> f64 {
         let careless = rank >= 10 && self.merchant_keys.at(merchant_index(category, rank)).unit(0) < 0.04;
         if careless { 1.5 } else { 0.0 }
@@ -144,7 +146,7 @@ impl CardFraud {
         made
     }
 
-    /// A transaction as the card holder (or a thief who looks much like one) makes it; nothing missing yet.
+    /// Generates a transaction that is not part of an attack, without missing values. It may still be fraudulent.
     fn ordinary(&self, row: u64, draws: &Draws<'_>, card_id: u64, card: &Card) -> Row {
         let (jitter, _) = draws.pair(slot::TIME);
         let (category, merchant) = draws.pair(slot::MERCHANT);
@@ -210,7 +212,7 @@ impl Table for CardFraud {
     }
 }
 
-/// The logit of fraud from what the row shows.
+/// Returns the fraud logit as a function of the row's features.
 fn logit(row: &Row) -> f64 {
     let yes = |condition: bool, weight: f64| if condition { weight } else { 0.0 };
     let distance = row.distance_km.unwrap_or(5.0);
@@ -228,7 +230,8 @@ fn logit(row: &Row) -> f64 {
         - 7.0 * (row.device_score.unwrap_or(0.8) - 0.8)
 }
 
-/// Log-normal by category, with a heavier tail once in fifty; in cents, at least one.
+/// Samples a log-normal amount for the category, rounded to cents and at least 0.01. 2% of the samples have a heavier
+/// tail.
 fn amount(category: usize, draws: &Draws<'_>) -> f64 {
     let (z, tail) = draws.pair(slot::AMOUNT);
     let kind = &CATEGORIES[category];
@@ -236,7 +239,7 @@ fn amount(category: usize, draws: &Draws<'_>) -> f64 {
     cents(math::exp(kind.mean + kind.spread * wider * normal(z)))
 }
 
-/// Log-normal, far away when abroad; three in a hundred are twenty times as far.
+/// Samples a log-normal distance, which is much larger abroad. 3% of the samples are multiplied by 20.
 fn distance(foreign: bool, draws: &Draws<'_>) -> f64 {
     let (z, jump) = draws.pair(slot::DISTANCE);
     let (mean, spread) = if foreign { (6.8, 0.8) } else { (1.6, 1.3) };
@@ -244,7 +247,8 @@ fn distance(foreign: bool, draws: &Draws<'_>) -> f64 {
     tenths((math::exp(mean + spread * normal(z)) * factor).min(20_000.0))
 }
 
-/// How well the device is known, 0 to 1; four in a hundred honest ones look doubtful.
+/// Samples a device trust score from 0 to 1. 4% of the scores are lowered, so that some legitimate devices look
+/// suspicious.
 fn device_score(draws: &Draws<'_>) -> f64 {
     let (z, doubtful) = draws.pair(slot::DEVICE);
     let doubt = if doubtful < 0.04 { 0.6 * draws.unit(slot::DOUBT) } else { 0.0 };
@@ -277,7 +281,8 @@ fn attacked(row: &mut Row, draws: &Draws<'_>, attack: &Attack, payment: u64) {
     }
 }
 
-/// Takes away what a real export would miss: distances, first transactions, devices at terminals.
+/// Adds the missing values that real data would have (distance, time since the last transaction, device score), and
+/// rounds the rest.
 fn hide_some(row: &mut Row, draws: &Draws<'_>) {
     let (no_distance, first) = draws.pair(slot::NULLS);
     let (_, no_device) = draws.pair(slot::DOUBT);
@@ -297,7 +302,8 @@ fn merchant_index(category: usize, rank: u64) -> u64 {
     category as u64 * MERCHANTS + rank
 }
 
-/// Scatters ids, so that they say nothing about category or size (7919 is prime to their number).
+/// Returns a scrambled merchant ID that reveals neither category nor popularity. The mapping is one-to-one because 7919
+/// is coprime to the number of merchants.
 fn merchant_id(category: usize, rank: u64) -> i64 {
     let merchants = MERCHANTS * CATEGORIES.len() as u64;
     10_000 + (merchant_index(category, rank) * 7_919 % merchants) as i64

@@ -1,26 +1,26 @@
-//! When transactions happen: a fixed half year with the rhythm of days and weeks. Row order is time order.
+//! Transaction times with daily and weekly seasonality, over a fixed six-month period. Rows are in time order.
 
-/// 2026-01-01T00:00:00Z in microseconds since 1970; a Thursday.
+/// 2026-01-01T00:00:00Z, a Thursday, in microseconds since the Unix epoch.
 const START_US: i64 = 1_767_225_600_000_000;
 /// Days from 2026-01-01 to 2026-06-30.
 const DAYS: usize = 181;
 const HOUR_US: f64 = 3_600_000_000.0;
 
-/// How busy each hour of the day (UTC) is.
+/// Relative transaction volume for each hour of the day (UTC).
 const HOURS: [f64; 24] = [
     0.35, 0.25, 0.20, 0.18, 0.20, 0.35, 0.70, 1.10, 1.40, 1.50, 1.60, 1.80, 2.10, 1.90, 1.60, 1.60, 1.80, 2.10, 2.20, 1.90, 1.50,
     1.10, 0.80, 0.55,
 ];
-/// How busy each day of the week is, Monday first.
+/// Relative transaction volume for each day of the week, starting with Monday.
 const WEEKDAYS: [f64; 7] = [0.92, 0.94, 0.97, 1.02, 1.15, 1.12, 0.88];
 
-/// The cumulative share of transactions at the end of each hour of the half year.
+/// The cumulative distribution of transaction times, evaluated at the end of each hour.
 pub struct Rhythm {
     cumulative: Vec<f64>,
 }
 
 impl Rhythm {
-    /// The one rhythm there is.
+    /// Builds the distribution, which is the same for every seed.
     pub fn new() -> Self {
         let mut sum = 0.0;
         let mut cumulative: Vec<f64> = (0..DAYS * 24)
@@ -33,8 +33,7 @@ impl Rhythm {
         Self { cumulative }
     }
 
-    /// The moment, in microseconds since 1970 UTC, before which a share `p` in [0, 1) of the
-    /// transactions lies; rises with `p`.
+    /// Returns the `p`-quantile of the transaction times for `p` in [0, 1), in microseconds since the Unix epoch.
     pub fn at(&self, p: f64) -> i64 {
         let hour = self.cumulative.partition_point(|c| *c <= p).min(self.cumulative.len() - 1);
         let before = if hour == 0 { 0.0 } else { self.cumulative[hour - 1] };
@@ -43,7 +42,7 @@ impl Rhythm {
     }
 }
 
-/// Hour of the day, 0 to 23, of a moment in microseconds since 1970 UTC.
+/// Returns the UTC hour (0 to 23) of a timestamp in microseconds since the Unix epoch.
 pub fn hour_of_day(at_us: i64) -> u32 {
     (at_us.rem_euclid(86_400_000_000) / 3_600_000_000) as u32
 }

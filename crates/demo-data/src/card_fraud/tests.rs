@@ -1,4 +1,4 @@
-//! What the transactions must look like, whatever the seed.
+//! Statistical properties of `card-fraud` that must hold for any seed.
 
 use super::*;
 

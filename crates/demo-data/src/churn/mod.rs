@@ -1,5 +1,7 @@
-//! `churn`: subscribers of a meal kit, month by month, with what happened to them in five tables of events. Whoever is in a bad mood comes less often,
-//! complains more, and leaves ([`story`]). Who leaves within the next month is the question.
+//! Churn prediction dataset (`churn`): monthly snapshots of meal kit subscribers, with five event tables.
+//!
+//! Each customer has a latent satisfaction level. Dissatisfied customers visit less, complain more, and are more likely
+//! to cancel. The label is whether the customer cancels within the next month.
 //!
 //! Every value is a function of (seed, customer).
 
@@ -15,16 +17,16 @@ use self::story::Story;
 use self::tables::Kind;
 use super::Table;
 
-/// The tables.
+/// Table names.
 pub const TABLES: &[&str] = &["customer_months", "sessions", "payments", "tickets", "deliveries", "messages"];
 
-/// The dataset of so many customers under `seed`.
+/// Returns the table generators for `customers` customers.
 pub fn tables(customers: u64, seed: u64) -> Vec<Box<dyn Table>> {
     let part = |kind| Box::new(Part { kind, customers, story: Story::new(seed) }) as Box<dyn Table>;
     Kind::ALL.into_iter().map(part).collect()
 }
 
-/// One of the tables; a unit is a customer.
+/// Generator of one of the tables. A unit is a customer.
 struct Part {
     kind: Kind,
     customers: u64,

@@ -1,55 +1,59 @@
-//! The life of a subscriber in 2025: a mood that drifts from month to month, and what follows from it.
+//! Customer simulation for `churn`.
+//!
+//! A subscriber's latent satisfaction (`mood`) follows an autoregressive process through the months of 2025. It
+//! determines the rates of the customer's events and the probability of cancelling.
 
 use sheaf_learn::math;
 
 use super::super::draw::{Draws, Keys, below, exponential, hundredths, normal, poisson, tenths};
 
-/// Microseconds of a day.
+/// Microseconds per day.
 pub const DAY_US: i64 = 86_400_000_000;
 
-/// First days of the months of 2025, in days since 1970, and the end of the year.
+/// The first day of each month of 2025, and of January 2026, in days since the Unix epoch.
 const MONTHS: [i32; 13] =
     [20_089, 20_120, 20_148, 20_179, 20_209, 20_240, 20_270, 20_301, 20_332, 20_362, 20_393, 20_423, 20_454];
-/// The first month with rows: before it there is only history.
+/// Index of the first month that has labeled rows. Earlier months only provide event history.
 const FIRST: usize = 3;
-/// Most events of a kind in a month.
+/// Maximum number of events of one kind per month.
 const MOST: u64 = 64;
 
+/// Subscription plans with their prices.
 pub const PLANS: [(&str, f64); 3] = [("two", 39.9), ("four", 69.9), ("family", 99.9)];
 pub const DEVICES: [&str; 3] = ["phone", "tablet", "desktop"];
 
-/// What is known of a customer on the first of a month.
+/// A labeled snapshot of a customer on the first day of a month.
 pub struct Month {
     pub as_of: i32,
-    /// Whether he or she leaves before the next.
+    /// True if the customer cancels before the next month.
     pub churned: bool,
 }
 
-/// Something at a moment, with a number and a kind.
+/// A timestamped event. The meaning of `value` and `kind` depends on the table.
 pub struct Event {
     pub at_us: i64,
     pub value: f64,
     pub kind: usize,
 }
 
-/// One customer.
+/// A customer with all monthly snapshots and events.
 pub struct Customer {
     pub id: i64,
     pub plan: usize,
     pub months: Vec<Month>,
-    /// Minutes, and the device.
+    /// `value` is the duration in minutes, and `kind` is the device.
     pub sessions: Vec<Event>,
-    /// Amount, and whether it failed.
+    /// `value` is the amount, and `kind` is 1 if the payment failed.
     pub payments: Vec<Event>,
-    /// Severity.
+    /// `value` is the severity.
     pub tickets: Vec<Event>,
-    /// Days late.
+    /// `value` is the delay in days.
     pub deliveries: Vec<Event>,
-    /// Whether it was opened.
+    /// `kind` is 1 if the message was opened.
     pub messages: Vec<Event>,
 }
 
-/// Makes customers.
+/// Generates customers from a seed.
 pub struct Story {
     customers: Keys<2>,
     months: Keys<9>,
@@ -65,6 +69,7 @@ impl Story {
         }
     }
 
+    /// Simulates the customer with the given index, from sign-up until cancellation or the end of the year.
     pub fn of(&self, number: u64) -> Customer {
         let own = self.customers.at(number);
         let joined = below(7, own.unit(0)) as usize;
@@ -91,7 +96,7 @@ impl Story {
         customer
     }
 
-    /// What happens in a month, or the part of it that the customer stays.
+    /// Generates a customer's events for one month. `part` is the fraction of the month before the customer cancels.
     fn live(&self, customer: &mut Customer, (month, counter, part): (usize, u64, f64), mood: f64, drawn: &Draws<'_>) {
         let begins = i64::from(MONTHS[month]) * DAY_US;
         let length = part * f64::from(MONTHS[month + 1] - MONTHS[month]) * DAY_US as f64;
@@ -100,7 +105,7 @@ impl Story {
             let event = |at: u64| {
                 let own = self.events.at(counter * MOST + at);
                 let (value, kind) = make(&own);
-                // To the second.
+                // Truncate to whole seconds.
                 let at_us = begins + (length * own.unit(slot) / 1e6) as i64 * 1_000_000;
                 Event { at_us, value, kind }
             };

@@ -1,4 +1,4 @@
-//! The columns of the tables of `churn`.
+//! Arrow schemas and record batch conversion for `churn`.
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -6,7 +6,7 @@ use arrow::datatypes::{DataType, SchemaRef};
 use super::super::arrays::{self, dates, floats, ints, longs, moments, texts, truths};
 use super::story::{Customer, DAY_US, DEVICES, Event, PLANS};
 
-/// Which table.
+/// The tables of `churn`.
 #[derive(Debug, Clone, Copy)]
 pub enum Kind {
     CustomerMonths,

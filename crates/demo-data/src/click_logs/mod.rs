@@ -1,8 +1,10 @@
-//! `click-logs`: advertisements that were shown, as such logs are published: 13 counts with heavy tails and gaps (`i1` …
-//! `i13`), 26 categories of three to millions of values behind codes (`c1` … `c26`), and whether somebody clicked. What a
-//! category says of clicks is drawn for each of its values, so most of it lies in values that are seen a few times.
+//! Click-through prediction dataset (`click-logs`), with the layout of public ad click logs.
 //!
-//! Every value is a function of (seed, row).
+//! Each impression has 13 heavy-tailed counts with missing values (`i1` to `i13`), 26 hashed categorical features with
+//! three to millions of values (`c1` to `c26`), and a click label. Every category value has its own random effect on
+//! the label, so most of the signal is in rare values.
+//!
+//! Every value is a function of (seed, row index).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,33 +17,33 @@ use super::Table;
 use super::arrays::{self, ints_or_null, longs, truths};
 use super::draw::{Keys, normal, zipf};
 
-/// The tables.
+/// Table names.
 pub const TABLES: &[&str] = &["impressions"];
 
-/// The dataset of `rows` impressions under `seed`.
+/// Returns the table generator for `rows` impressions.
 pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn Table>> {
     vec![Box::new(Impressions { rows, log: Log::new(seed) })]
 }
 
-/// A column of counts: e^(middle + spread · z), z standard normal.
+/// A log-normal count column: `exp(log_mean + log_std * z)`, where `z` is standard normal.
 struct Count {
     name: &'static str,
     middle: f64,
     spread: f64,
-    /// What a z of 1 adds to the log odds of a click.
+    /// Coefficient of `z` in the log-odds of a click.
     slope: f64,
-    /// Share of gaps.
+    /// Fraction of missing values.
     missing: f64,
 }
 
-/// A column of codes.
+/// A categorical column with hashed values.
 struct Category {
     name: &'static str,
-    /// How many values there are; the first ones are frequent.
+    /// Number of distinct values. Low ranks are the most frequent.
     values: u64,
-    /// Standard deviation of what a value adds to the log odds of a click.
+    /// Standard deviation of a value's effect on the log-odds of a click.
     weight: f64,
-    /// Share of gaps.
+    /// Fraction of missing values.
     missing: f64,
 }
 
@@ -98,15 +100,16 @@ const CATEGORIES: [Category; 26] = [
     category("c26", 90_000, 0.20, 0.44),
 ];
 
-/// Log odds of a click before anything is known.
+/// Intercept of the log-odds of a click.
 const START: f64 = -1.35;
 
-/// How much of a column's weight the value of a rank has: what is shown often was chosen for whom it is shown to.
+/// Returns the factor that scales the effect of the value with this frequency rank. Frequent values have stronger
+/// effects, as targeted ads do.
 fn known(rank: u64) -> f64 {
     1.7 / (1.0 + 2.0 * math::ln(1.0 + rank as f64) / math::ln(1e6))
 }
 
-/// Streams of rows and of what values of categories mean.
+/// Generates impressions, with random streams for rows and for the effects of category values.
 struct Log {
     rows: Keys<40>,
     values: Keys<26>,
@@ -150,12 +153,12 @@ impl Log {
     }
 }
 
-/// Eight hexadecimal digits each, some missing.
+/// Builds a nullable string array of codes, each formatted as eight hexadecimal digits.
 fn codes(values: impl Iterator<Item = Option<u32>>) -> ArrayRef {
     Arc::new(values.map(|code| code.map(|code| format!("{code:08x}"))).collect::<StringArray>())
 }
 
-/// The only table; a unit is a row.
+/// Generator of the `impressions` table. A unit is a row.
 struct Impressions {
     rows: u64,
     log: Log,

@@ -1,7 +1,9 @@
-//! `demand`: what ten bakeries sold of each of their products in two years, day by day. They are closed on Sundays, on holidays and while they are
-//! renovated, and then there is no row. How much is sold on a day is the question.
+//! Demand forecasting dataset (`demand`): two years of daily sales per product in ten bakeries.
 //!
-//! Every value is a function of (seed, product of a shop, day).
+//! There are no rows for Sundays, holidays and renovations, when a shop is closed. The label is the number of units
+//! sold.
+//!
+//! Every value is a function of (seed, shop and product, day).
 
 use std::ops::Range;
 
@@ -13,19 +15,19 @@ use super::Table;
 use super::arrays::{self, dates, floats, ints, truths};
 use super::draw::{Keys, below, hundredths, normal, poisson};
 
-/// The table.
+/// Table names.
 pub const TABLES: &[&str] = &["sales"];
 
-/// The first of January 2024, a Monday, in days since 1970.
+/// 2024-01-01, a Monday, in days since the Unix epoch.
 const FIRST_DAY: i32 = 19_723;
 const DAYS: i32 = 731;
 /// Days of the year on which all shops are closed.
 const HOLIDAYS: [i32; 7] = [0, 89, 92, 121, 276, 358, 359];
 const SHOPS: u64 = 10;
-/// Days that a renovation takes.
+/// Duration of a renovation in days.
 const RENOVATED: i32 = 12;
 
-/// The dataset of so many products under `seed`.
+/// Returns the table generator for `products` time series.
 pub fn tables(products: u64, seed: u64) -> Vec<Box<dyn Table>> {
     let sales = Sales {
         products,
@@ -36,7 +38,7 @@ pub fn tables(products: u64, seed: u64) -> Vec<Box<dyn Table>> {
     vec![Box::new(sales)]
 }
 
-/// A unit is a product of a shop.
+/// Generator of the `sales` table. A unit is the time series of one product in one shop.
 struct Sales {
     products: u64,
     shops: Keys<2>,
@@ -44,7 +46,7 @@ struct Sales {
     days: Keys<4>,
 }
 
-/// What one product of a shop sold on a day.
+/// The sales of one product in one shop on one day.
 struct Sale {
     shop: i32,
     product: i32,
@@ -60,7 +62,7 @@ impl Sales {
         day % 7 != 6 && !HOLIDAYS.contains(&(day % 366)) && !(renovation..renovation + RENOVATED).contains(&day)
     }
 
-    /// The days on which a product was sold, in their order.
+    /// Generates the time series of a unit, with one row per day on which the shop is open.
     fn sold(&self, unit: u64) -> Vec<Sale> {
         let (shop, product, own) = (unit % SHOPS, unit / SHOPS, self.series.at(unit));
         let usual = 6.0 * math::exp(0.8 * normal(own.unit(0)) + 0.3 * normal(self.shops.at(shop).unit(1)));
@@ -68,7 +70,7 @@ impl Sales {
         let (mut level, mut out) = (0.0, Vec::new());
         for day in 0..DAYS {
             let drawn = self.days.at(unit * DAYS as u64 + day as u64);
-            // What is popular stays so for some weeks.
+            // Popularity is an autoregressive process that persists for several weeks.
             level = 0.97 * level + 0.1 * normal(drawn.unit(0));
             if !self.is_open(shop, day) {
                 continue;

@@ -1,62 +1,63 @@
-//! What happened to a patient and was written down: visits, lab results, medications, diagnoses. Measurements are
-//! the true state with noise, taken at random times from 2018 to 2021.
+//! Medical records for `diabetes-risk`: visits, lab results, medications and diagnoses.
+//!
+//! Measurements are the patient's latent state plus noise, taken at random times from 2018 to 2021.
 
 use sheaf_learn::math;
 
 use super::super::draw::{Draws, Keys, normal, poisson, tenths, whole};
 use super::patient::{AS_OF, Patient, Patients};
 
-/// 2018-01-01 as days since 1970.
+/// 2018-01-01 in days since the Unix epoch.
 pub const FIRST_DAY: i32 = 17_532;
-/// Days of the four years 2018 to 2021; the last of them is after [`AS_OF`] and must not be looked at.
+/// Number of days from 2018 to 2021. The last year is after [`AS_OF`], so using it for features would leak the label.
 pub const DAYS: i32 = 1_461;
-/// Microseconds of a minute.
+/// Microseconds per minute.
 const MINUTE: i64 = 60_000_000;
 
-/// Tests of the laboratory, with the share of panels that contain them.
+/// Lab tests, with the fraction of panels that include each.
 pub const TESTS: [(&str, f64); 4] = [("hba1c", 0.75), ("glucose", 0.85), ("hdl", 0.60), ("triglycerides", 0.60)];
 
-/// Drugs; the probability of each is in [`Histories::medications`].
+/// Drug classes. Their probabilities are defined in [`RecordGenerator::medications`].
 pub const DRUGS: [&str; 5] = ["corticosteroid", "antihypertensive", "statin", "thyroid_hormone", "painkiller"];
 
 /// Diagnoses: type 2 diabetes, hypertension, high cholesterol, asthma, back pain (ICD-10).
 pub const CODES: [&str; 5] = ["E11", "I10", "E78", "J45", "M54"];
 
-/// A visit at the practice.
+/// A visit to the doctor.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Visit {
     pub id: i64,
     pub patient: i64,
     pub at_us: i64,
-    /// mmHg.
+    /// Systolic blood pressure in mmHg.
     pub systolic: Option<i32>,
-    /// mmHg.
+    /// Diastolic blood pressure in mmHg.
     pub diastolic: Option<i32>,
     pub weight_kg: Option<f64>,
 }
 
-/// A result of one test.
+/// The result of one lab test.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LabResult {
     pub id: i64,
     pub patient: i64,
     pub at_us: i64,
-    /// Index of [`TESTS`].
+    /// Index into [`TESTS`].
     pub test: usize,
-    /// Nothing where the sample was lost.
+    /// `None` if the sample was lost.
     pub value: Option<f64>,
 }
 
-/// A drug that is or was taken.
+/// A current or past medication.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Medication {
     pub id: i64,
     pub patient: i64,
-    /// Index of [`DRUGS`].
+    /// Index into [`DRUGS`].
     pub drug: usize,
-    /// Days since 1970.
+    /// Start date in days since the Unix epoch.
     pub started: i32,
-    /// Nothing where it is still taken.
+    /// End date, or `None` if the drug is still being taken.
     pub stopped: Option<i32>,
 }
 
@@ -65,13 +66,13 @@ pub struct Medication {
 pub struct Diagnosis {
     pub id: i64,
     pub patient: i64,
-    /// Index of [`CODES`].
+    /// Index into [`CODES`].
     pub code: usize,
-    /// Days since 1970.
+    /// Date in days since the Unix epoch.
     pub day: i32,
 }
 
-/// Makes patients and what happened to them.
+/// Generates patients and their medical records.
 pub struct Histories {
     patients: Patients,
     patient_keys: Keys<2>,
@@ -82,7 +83,7 @@ pub struct Histories {
 }
 
 impl Histories {
-    /// Those of a seed.
+    /// Creates a generator for the given seed.
     pub fn new(seed: u64) -> Self {
         Self {
             patients: Patients::new(seed),
@@ -94,12 +95,12 @@ impl Histories {
         }
     }
 
-    /// The patient of an index.
+    /// Returns the patient with the given index.
     pub fn patient(&self, index: u64) -> Patient {
         self.patients.at(index)
     }
 
-    /// The patient's visits in order of time: at least one, more with age.
+    /// Returns the patient's visits in time order. There is at least one, and older patients have more.
     pub fn visits(&self, patient: &Patient) -> Vec<Visit> {
         let (count, _) = self.patient_keys.at(patient.index).pair(0);
         let count = u64::from(1 + poisson(6.0 + 0.05 * (patient.age - 54.0), count));
@@ -111,17 +112,18 @@ impl Histories {
         visits
     }
 
-    /// The patient's lab results, a few tests together at a time; a patient may have none.
+    /// Returns the patient's lab results, in panels of tests taken together. There may be none.
     pub fn lab_results(&self, patient: &Patient) -> Vec<LabResult> {
         let (count, _) = self.patient_keys.at(patient.index).pair(1);
         let panels = u64::from(poisson(4.5, count));
         (0..panels).flat_map(|n| panel(patient, n, &self.panel_keys.at(patient.index * 1_000 + n))).collect()
     }
 
-    /// The patient's drugs, each at most once.
+    /// Returns the patient's medications, with at most one record per drug.
     pub fn medications(&self, patient: &Patient) -> Vec<Medication> {
         let likely = [
-            // Decided with the patient, since it is part of the risk: a few more have stopped in time.
+            // Current steroid use is part of the latent state, because it affects the risk. A few other patients took
+            // steroids in the past.
             if patient.steroid { 1.0 } else { 0.04 },
             math::sigmoid(-1.8 + 0.06 * (patient.systolic - 125.0)),
             math::sigmoid(-1.9 + 0.04 * (patient.age - 54.0)),
@@ -147,7 +149,7 @@ impl Histories {
         (0..DRUGS.len()).filter_map(taken).collect()
     }
 
-    /// The patient's diagnoses: diabetes if it comes, and others at any time from 2018 to 2025.
+    /// Returns the patient's diagnoses: diabetes if it occurs, and others at random times from 2018 to 2025.
     pub fn diagnoses(&self, patient: &Patient) -> Vec<Diagnosis> {
         let likely = [0.0, math::sigmoid(-1.3 + 0.07 * (patient.systolic - 125.0)), 0.18, 0.07, 0.30];
         let made = |code: usize| {
@@ -162,7 +164,7 @@ impl Histories {
     }
 }
 
-/// A moment of the four years, in office hours; `(day, clock)` are uniforms.
+/// Returns a timestamp during office hours from 2018 to 2021. `day` and `clock` are uniform samples.
 fn moment((day, clock): (f64, f64)) -> i64 {
     let day = FIRST_DAY + (day * f64::from(DAYS)) as i32;
     i64::from(day) * 1_440 * MINUTE + (480 + (clock * 600.0) as i64) * MINUTE
@@ -191,7 +193,7 @@ fn panel(patient: &Patient, panel: u64, draws: &Draws<'_>) -> Vec<LabResult> {
     let years = (at_us as f64 / 86_400e6 - f64::from(AS_OF)) / 365.25;
     let result = |test: usize| {
         let (noise, lost) = draws.pair(1 + test);
-        // What decides whether the test is made comes from the same uniform as whether the sample is lost.
+        // One uniform sample decides both whether the test is performed and whether its sample is lost.
         let share = TESTS[test].1;
         (lost < share).then(|| LabResult {
             id: patient.id() * 10_000 + panel as i64 * 10 + test as i64 + 1,
@@ -204,7 +206,7 @@ fn panel(patient: &Patient, panel: u64, draws: &Draws<'_>) -> Vec<LabResult> {
     (0..TESTS.len()).filter_map(result).collect()
 }
 
-/// A measurement `years` after 2021-01-01 with standard normal noise `z`.
+/// Returns a lab value measured `years` after 2021-01-01, with standard normal noise `z`.
 fn value(patient: &Patient, test: usize, years: f64, z: f64) -> f64 {
     match test {
         0 => tenths((patient.hba1c + patient.hba1c_trend * years + 0.12 * z).clamp(3.8, 7.5)),

@@ -1,8 +1,11 @@
-//! `diabetes-risk`: patients who were free of diabetes on 2021-01-01, with four years of visits and lab results,
-//! their medications and diagnoses. Whether type 2 diabetes (code `E11`) is diagnosed within five years follows a
-//! logistic risk of the patient's true state ([`patient`]); the tables hold noisy measurements of it, some missing.
+//! Medical risk dataset (`diabetes-risk`): patients without diabetes on 2021-01-01, with four years of visits and lab
+//! results, plus medications and diagnoses.
 //!
-//! Every value is a function of (seed, patient): a table asks for a patient's state and adds its own draws.
+//! The label is a diagnosis of type 2 diabetes (code `E11`) within five years. It follows a logistic model of the
+//! patient's latent state ([`patient`]). The tables contain noisy measurements of that state, some of them missing.
+//!
+//! Every value is a function of (seed, patient). Each table recomputes the patient's state and adds its own random
+//! samples.
 
 mod history;
 mod patient;
@@ -16,16 +19,16 @@ use arrow::datatypes::SchemaRef;
 use self::history::Histories;
 use super::{Layout, Table};
 
-/// The tables.
+/// Table names.
 pub const TABLES: &[&str] = &["patients", "visits", "lab_results", "medications", "diagnoses"];
 
-/// The dataset of `rows` patients under `seed`.
+/// Returns the table generators for `rows` patients.
 pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn Table>> {
     let kinds = [Kind::Patients, Kind::Visits, Kind::LabResults, Kind::Medications, Kind::Diagnoses];
     kinds.into_iter().map(|kind| Box::new(Part { kind, rows, histories: Histories::new(seed) }) as Box<dyn Table>).collect()
 }
 
-/// Which table.
+/// The tables of `diabetes-risk`.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     Patients,
@@ -35,7 +38,7 @@ enum Kind {
     Diagnoses,
 }
 
-/// One of the tables; a unit is a patient.
+/// Generator of one of the tables. A unit is a patient.
 struct Part {
     kind: Kind,
     rows: u64,

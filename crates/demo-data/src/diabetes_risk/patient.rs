@@ -1,16 +1,18 @@
-//! The invented patient: what is true of somebody on 2021-01-01, and the risk that follows from it. Nobody sees
-//! this; the tables measure it.
+//! Latent patient state for `diabetes-risk`: the true values on 2021-01-01 and the resulting diabetes risk.
+//!
+//! The tables contain only noisy measurements of this state.
 
 use sheaf_learn::math;
 
 use super::super::draw::{Draws, Keys, normal, pick, whole};
 
-/// 2021-01-01 as days since 1970: what happened before it may be known, what happens after it is asked for.
+/// The prediction date, 2021-01-01, in days since the Unix epoch. Features use data before it, and the label comes
+/// after it.
 pub const AS_OF: i32 = 18_628;
-/// 2026-01-01: five years later.
+/// The end of the five-year prediction horizon, 2026-01-01.
 pub const HORIZON: i32 = 20_454;
 
-/// Regions with their share of patients and what living there adds to the body mass index.
+/// Regions, with their fraction of patients and their offset to the body mass index.
 pub const REGIONS: [(&str, f64, f64); 6] = [
     ("coast", 0.14, -0.5),
     ("east", 0.13, 0.7),
@@ -20,12 +22,12 @@ pub const REGIONS: [(&str, f64, f64); 6] = [
     ("west", 0.26, 0.1),
 ];
 
-/// Habits of smoking with their share.
+/// Smoking statuses with their fraction of patients.
 pub const SMOKING: [(&str, f64); 3] = [("never", 0.55), ("former", 0.27), ("current", 0.18)];
 /// Index of `current`.
 const CURRENT: usize = 2;
 
-/// Slots of a patient's draws; each gives two uniforms.
+/// Indices of a patient's random streams. Each stream gives two uniform samples.
 mod slot {
     pub const AGE: usize = 0;
     pub const HOME: usize = 1;
@@ -40,73 +42,73 @@ mod slot {
     pub const ALL: usize = 10;
 }
 
-/// One patient.
+/// The latent state of one patient.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Patient {
-    /// 0, 1, 2 …: the counter of all further draws.
+    /// Zero-based index, used as the counter for all of the patient's random samples.
     pub index: u64,
-    /// Days since 1970.
+    /// Birth date in days since the Unix epoch.
     pub birth: i32,
     pub male: bool,
-    /// Index of [`REGIONS`].
+    /// Index into [`REGIONS`].
     pub region: usize,
-    /// Index of [`SMOKING`].
+    /// Index into [`SMOKING`].
     pub smoking: usize,
     pub height_cm: f64,
-    /// Diabetes of a parent, brother or sister.
+    /// True if a parent or sibling has diabetes.
     pub family: bool,
-    /// What the register says about it; nothing for eight in a hundred.
+    /// The recorded family history; missing for 8% of patients.
     pub family_known: Option<bool>,
-    /// Years on 2021-01-01.
+    /// Age in years on 2021-01-01.
     pub age: f64,
-    /// kg/m².
+    /// Body mass index in kg/m².
     pub bmi: f64,
-    /// Glycated haemoglobin, % (NGSP).
+    /// Glycated hemoglobin in percent (NGSP).
     pub hba1c: f64,
-    /// How much it rises in a year.
+    /// Yearly increase of `hba1c`.
     pub hba1c_trend: f64,
     /// Fasting glucose, mg/dl.
     pub glucose: f64,
     /// HDL cholesterol, mg/dl.
     pub hdl: f64,
-    /// mg/dl.
+    /// Triglycerides, mg/dl.
     pub triglycerides: f64,
-    /// mmHg.
+    /// Systolic blood pressure in mmHg.
     pub systolic: f64,
-    /// mmHg.
+    /// Diastolic blood pressure in mmHg.
     pub diastolic: f64,
-    /// Takes a corticosteroid on 2021-01-01.
+    /// True if the patient takes a corticosteroid on 2021-01-01.
     pub steroid: bool,
-    /// The logit of the diagnosis as far as the state above explains it.
+    /// The logit of a diagnosis, as explained by the state above, without noise.
     pub logit: f64,
-    /// Day of the diagnosis, if it comes: before [`HORIZON`] for those whom the risk caught, in the year after it
-    /// for a few others.
+    /// Date of the diabetes diagnosis, if any. It is before [`HORIZON`] for positive cases, and in the following year
+    /// for a few negative ones.
     pub diagnosed: Option<i32>,
 }
 
 impl Patient {
-    /// The patient's number in the tables: 1, 2, 3 …
+    /// Returns the one-based patient ID used in the tables.
     pub fn id(&self) -> i64 {
         self.index as i64 + 1
     }
 
-    /// The label: diabetes diagnosed within the five years.
+    /// Returns the label: true if diabetes is diagnosed within five years.
     #[cfg(test)]
     pub fn diabetes(&self) -> bool {
         self.diagnosed.is_some_and(|day| day < HORIZON)
     }
 }
 
-/// Makes patients.
+/// Generates patients from a seed.
 pub struct Patients(Keys<{ slot::ALL }>);
 
 impl Patients {
-    /// Those of a seed.
+    /// Creates a sampler for the given seed.
     pub fn new(seed: u64) -> Self {
         Self(Keys::new(seed, "generate diabetes-risk patient"))
     }
 
-    /// The patient of an index.
+    /// Returns the patient with the given index.
     pub fn at(&self, index: u64) -> Patient {
         let draws = self.0.at(index);
         let mut made = person(index, &draws);
@@ -117,7 +119,7 @@ impl Patients {
     }
 }
 
-/// Who somebody is: age, home, body, family.
+/// Samples demographics, body measurements and family history.
 fn person(index: u64, draws: &Draws<'_>) -> Patient {
     let (age, sex) = draws.pair(slot::AGE);
     let (region, smoking) = draws.pair(slot::HOME);
@@ -145,7 +147,7 @@ fn person(index: u64, draws: &Draws<'_>) -> Patient {
     }
 }
 
-/// What a laboratory would find if it made no error.
+/// Samples the true lab values and blood pressure, without measurement error.
 fn measure(patient: &mut Patient, draws: &Draws<'_>) {
     let (metabolism, trend) = draws.pair(slot::METABOLISM);
     let (hdl, triglycerides) = draws.pair(slot::LIPIDS);
@@ -162,7 +164,7 @@ fn measure(patient: &mut Patient, draws: &Draws<'_>) {
     patient.diastolic = (0.5 * patient.systolic + 17.0 + 4.0 * normal(diastolic)).clamp(45.0, 125.0);
 }
 
-/// The stated risk: what the state adds to the logit of a diagnosis within five years.
+/// Returns the logit of a diagnosis within five years, given the patient's state.
 fn logit(p: &Patient) -> f64 {
     let yes = |condition: bool, weight: f64| if condition { weight } else { 0.0 };
     -3.15 + 0.035 * (p.age - 54.0) + 0.075 * (p.bmi - 27.0) + 2.3 * (p.hba1c - 5.45) + 0.03 * (p.glucose - 94.0)
@@ -174,7 +176,7 @@ fn logit(p: &Patient) -> f64 {
         + yes(p.male, 0.15)
 }
 
-/// Standard deviation of what adds to the logit and stands in no table.
+/// Standard deviation of the noise in the logit, which no table explains.
 const UNEXPLAINED: f64 = 0.4;
 
 fn diagnosis(logit: f64, draws: &Draws<'_>) -> Option<i32> {

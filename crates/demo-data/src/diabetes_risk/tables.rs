@@ -1,4 +1,4 @@
-//! The columns of the tables of `diabetes-risk` and how rows become record batches.
+//! Arrow schemas and record batch conversion for `diabetes-risk`.
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -9,7 +9,7 @@ use super::super::arrays::{
 use super::history::{CODES, DRUGS, Diagnosis, LabResult, Medication, TESTS, Visit};
 use super::patient::{Patient, REGIONS, SMOKING};
 
-/// Who they are.
+/// Returns the schema of `patients`, which holds demographics.
 pub fn patients_schema() -> SchemaRef {
     arrays::schema(&[
         ("patient_id", DataType::Int64, false),
@@ -22,7 +22,7 @@ pub fn patients_schema() -> SchemaRef {
     ])
 }
 
-/// Rows of [`patients_schema`].
+/// Converts patients to a record batch with [`patients_schema`].
 pub fn patients(rows: &[Patient]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(Patient::id)),
@@ -36,7 +36,7 @@ pub fn patients(rows: &[Patient]) -> anyhow::Result<RecordBatch> {
     Ok(RecordBatch::try_new(patients_schema(), columns)?)
 }
 
-/// What was measured at the practice.
+/// Returns the schema of `visits`, which holds blood pressure and weight.
 pub fn visits_schema() -> SchemaRef {
     arrays::schema(&[
         ("visit_id", DataType::Int64, false),
@@ -48,7 +48,7 @@ pub fn visits_schema() -> SchemaRef {
     ])
 }
 
-/// Rows of [`visits_schema`].
+/// Converts visits to a record batch with [`visits_schema`].
 pub fn visits(rows: &[Visit]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
@@ -61,7 +61,7 @@ pub fn visits(rows: &[Visit]) -> anyhow::Result<RecordBatch> {
     Ok(RecordBatch::try_new(visits_schema(), columns)?)
 }
 
-/// What the laboratory found, a row for each test.
+/// Returns the schema of `lab_results`, which has one row per test.
 pub fn lab_results_schema() -> SchemaRef {
     arrays::schema(&[
         ("lab_id", DataType::Int64, false),
@@ -72,7 +72,7 @@ pub fn lab_results_schema() -> SchemaRef {
     ])
 }
 
-/// Rows of [`lab_results_schema`].
+/// Converts lab results to a record batch with [`lab_results_schema`].
 pub fn lab_results(rows: &[LabResult]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
@@ -84,7 +84,7 @@ pub fn lab_results(rows: &[LabResult]) -> anyhow::Result<RecordBatch> {
     Ok(RecordBatch::try_new(lab_results_schema(), columns)?)
 }
 
-/// Which drugs were taken from when to when.
+/// Returns the schema of `medications`, which holds drugs with their start and end dates.
 pub fn medications_schema() -> SchemaRef {
     arrays::schema(&[
         ("medication_id", DataType::Int64, false),
@@ -95,7 +95,7 @@ pub fn medications_schema() -> SchemaRef {
     ])
 }
 
-/// Rows of [`medications_schema`].
+/// Converts medications to a record batch with [`medications_schema`].
 pub fn medications(rows: &[Medication]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
@@ -107,7 +107,7 @@ pub fn medications(rows: &[Medication]) -> anyhow::Result<RecordBatch> {
     Ok(RecordBatch::try_new(medications_schema(), columns)?)
 }
 
-/// What was diagnosed first when.
+/// Returns the schema of `diagnoses`, which holds the first date of each diagnosis.
 pub fn diagnoses_schema() -> SchemaRef {
     arrays::schema(&[
         ("diagnosis_id", DataType::Int64, false),
@@ -117,7 +117,7 @@ pub fn diagnoses_schema() -> SchemaRef {
     ])
 }
 
-/// Rows of [`diagnoses_schema`].
+/// Converts diagnoses to a record batch with [`diagnoses_schema`].
 pub fn diagnoses(rows: &[Diagnosis]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),

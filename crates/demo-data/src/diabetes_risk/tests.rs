@@ -1,4 +1,4 @@
-//! What the patients and their tables must look like, whatever the seed.
+//! Statistical properties of `diabetes-risk` that must hold for any seed.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ fn patients(seed: u64, n: u64) -> (Histories, Vec<Patient>) {
     (histories, patients)
 }
 
-/// Probability that a positive scores above a negative; ties count half (there are none here).
+/// Returns the ROC AUC from rank sums (Mann-Whitney U). Assumes that there are no tied scores.
 fn auc(scores: &[(f64, bool)]) -> f64 {
     let mut sorted = scores.to_vec();
     sorted.sort_by(|a, b| a.0.total_cmp(&b.0));
@@ -30,7 +30,7 @@ fn auc(scores: &[(f64, bool)]) -> f64 {
     (ranks - positives * (positives + 1.0) / 2.0) / (positives * (scores.len() as f64 - positives))
 }
 
-/// No model can do better than the risk itself: this is what `examples/diabetes-risk/README.md` states.
+/// The AUC of the true risk is an upper bound for any model. `examples/diabetes-risk/README.md` quotes it.
 #[test]
 fn the_true_risk_has_the_stated_auc() {
     for seed in [0, 1, 7] {
@@ -91,7 +91,7 @@ fn medications_agree_with_the_risk() {
     }
 }
 
-/// The first column of each table is unique; `patient_id` is one of the patients.
+/// The first column of each table is unique, and every `patient_id` refers to a patient.
 #[test]
 fn keys_are_unique_and_foreign_keys_hold() {
     for table in tables(2_000, 5) {

@@ -1,4 +1,4 @@
-//! The columns of `search-ranking` and how rows become a record batch.
+//! Arrow schema and record batch conversion for `search-ranking`.
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -6,7 +6,7 @@ use arrow::datatypes::{DataType, SchemaRef};
 use super::super::arrays::{self, floats, floats_or_null, ints, longs, texts, truths};
 use super::Shown;
 
-/// Twenty-two columns; the three that may be null say so.
+/// Returns the schema: 22 columns, of which three are nullable.
 pub fn schema() -> SchemaRef {
     arrays::schema(&[
         ("result_id", DataType::Int64, false),
@@ -34,7 +34,7 @@ pub fn schema() -> SchemaRef {
     ])
 }
 
-/// Rows as a batch of [`schema`].
+/// Converts rows to a record batch with [`schema`].
 pub fn batch(rows: &[Shown]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),

@@ -1,7 +1,9 @@
-//! `search-ranking`: queries to a shop's search, each with the 5 to 60 documents that were found and a grade from 0 (not
-//! what was meant) to 4 (exactly that). The grade follows a document's [`Document::utility`] for its query: how well the
-//! words match, how much it is liked, how fresh it is where that matters, what it costs beside the others. Some columns are
-//! noise, some are missing, and match scores are on a scale of their own in each query.
+//! Learning-to-rank dataset (`search-ranking`): a shop's search queries, each with 5 to 60 results graded from 0
+//! (irrelevant) to 4 (perfect).
+//!
+//! The grade follows the document's latent [`SearchDocument::utility`] for the query, which combines text match,
+//! popularity, freshness and relative price. Some columns are pure noise, some have missing values, and the scale of
+//! the match scores differs between queries.
 //!
 //! Every value is a function of (seed, query, document).
 
@@ -16,15 +18,15 @@ use sheaf_learn::math;
 use super::Table;
 use super::draw::{Draws, Keys, below, exponential, hundredths, normal, pick, poisson, whole};
 
-/// The tables.
+/// Table names.
 pub const TABLES: &[&str] = &["results"];
 
-/// The dataset of `rows` queries under `seed`.
+/// Returns the table generator for `rows` queries.
 pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn Table>> {
     vec![Box::new(Results { queries: rows, search: Search::new(seed) })]
 }
 
-/// What a query is about, with the share of queries and how much freshness and price count there.
+/// Query topics, with their fraction of queries and the weights of freshness and price.
 pub const TOPICS: [Topic; 6] = [
     Topic { name: "electronics", share: 0.28, fresh: 0.5, price: 0.6 },
     Topic { name: "clothing", share: 0.24, fresh: 0.3, price: 0.4 },
@@ -34,41 +36,41 @@ pub const TOPICS: [Topic; 6] = [
     Topic { name: "services", share: 0.08, fresh: 0.1, price: 0.3 },
 ];
 
-/// A topic of queries.
+/// A query topic.
 pub struct Topic {
-    /// Its name.
+    /// Value of the `topic` column.
     pub name: &'static str,
-    /// Share of the queries.
+    /// Fraction of queries with this topic.
     pub share: f64,
-    /// What freshness counts.
+    /// Weight of freshness in the utility.
     pub fresh: f64,
-    /// What a low price counts.
+    /// Weight of a low price in the utility.
     pub price: f64,
 }
 
-/// Fewest and most documents of a query.
+/// Range of the number of documents per query.
 pub const DOCUMENTS: Range<u64> = 5..61;
-/// Utilities from which a grade is 1, 2, 3, 4.
+/// Minimum utility for the grades 1, 2, 3 and 4.
 const GRADES: [f64; 4] = [0.35, 1.15, 1.95, 2.75];
 
-/// A query.
+/// A search query.
 #[derive(Debug, Clone, Copy)]
 pub struct Query {
     index: u64,
-    /// Position in [`TOPICS`].
+    /// Index into [`TOPICS`].
     pub topic: usize,
-    /// Number of documents that were found.
+    /// Number of documents retrieved.
     pub documents: u64,
     words: u32,
-    /// Times a month that it is asked.
+    /// Number of searches per month.
     volume: f64,
-    /// What match scores of the query are multiplied with.
+    /// Scale factor of the query's match scores.
     scale: f64,
-    /// Of the documents that were found.
+    /// Median price of the retrieved documents.
     usual_price: f64,
 }
 
-/// A document that was found for a query.
+/// The latent attributes of a document retrieved for a query.
 #[derive(Debug, Clone, Copy)]
 pub struct Document {
     query: Query,
@@ -77,7 +79,7 @@ pub struct Document {
     body: f64,
     anchors: f64,
     same_topic: bool,
-    /// What people think of it, in standard deviations.
+    /// Popularity as a standard normal score.
     liked: f64,
     age_days: f64,
     price: f64,
@@ -85,14 +87,14 @@ pub struct Document {
 }
 
 impl Query {
-    /// From 1 on.
+    /// Returns the one-based query ID.
     pub fn id(&self) -> i64 {
         self.index as i64 + 1
     }
 }
 
 impl Document {
-    /// How well it answers the query; what columns show of it is noisy.
+    /// Returns the document's latent relevance to its query. The columns only show noisy versions of its components.
     pub fn utility(&self) -> f64 {
         let topic = &TOPICS[self.query.topic];
         let fresh = math::exp(-self.age_days / 60.0) - 0.4;
@@ -102,14 +104,14 @@ impl Document {
         matched + topical + 0.45 * self.liked + topic.fresh * fresh + topic.price * cheap + self.noise
     }
 
-    /// 0 to 4.
+    /// Returns the relevance grade from 0 to 4.
     pub fn grade(&self) -> i32 {
         let utility = self.utility();
         GRADES.iter().filter(|least| utility >= **least).count() as i32
     }
 }
 
-/// Streams of queries and documents.
+/// Generates queries, documents and their observed features.
 pub struct Search {
     queries: Keys<3>,
     documents: Keys<4>,
@@ -117,7 +119,7 @@ pub struct Search {
 }
 
 impl Search {
-    /// Under a seed.
+    /// Creates a sampler for the given seed.
     pub fn new(seed: u64) -> Self {
         Self {
             queries: Keys::new(seed, "search-ranking queries"),
@@ -126,7 +128,7 @@ impl Search {
         }
     }
 
-    /// A query by its number from 0.
+    /// Returns the query with the given zero-based index.
     pub fn query(&self, index: u64) -> Query {
         let draws = self.queries.at(index);
         let ((topic, documents), (words, volume), (scale, price)) = (draws.pair(0), draws.pair(1), draws.pair(2));
@@ -141,7 +143,7 @@ impl Search {
         }
     }
 
-    /// The documents of a query.
+    /// Returns the documents retrieved for a query.
     pub fn documents(&self, query: Query) -> impl Iterator<Item = Document> + '_ {
         (0..query.documents).map(move |number| self.document(query, number))
     }
@@ -150,7 +152,7 @@ impl Search {
         let draws = self.documents.at(counter(query, number));
         let ((title, body), (anchors, topic), (liked, age), (price, noise)) =
             (draws.pair(0), draws.pair(1), draws.pair(2), draws.pair(3));
-        // Words in the title are often in the body as well.
+        // The body match is correlated with the title match.
         let title = title * title;
         Document {
             query,
@@ -170,7 +172,7 @@ impl Search {
         self.seen.at(counter(document.query, document.number))
     }
 
-    /// What the columns show of a document.
+    /// Returns the row for a document: its label and noisy observed features.
     pub fn result(&self, document: &Document) -> Shown {
         let (draws, query) = (self.seen(document), &document.query);
         let ((a, b), (c, d), (e, f)) = (draws.pair(0), draws.pair(1), draws.pair(2));
@@ -206,12 +208,12 @@ impl Search {
     }
 }
 
-/// A document's number among all: 64 are set aside for a query.
+/// Returns the global index of a document. Each query has a range of 64 indices.
 fn counter(query: Query, number: u64) -> u64 {
     query.index * 64 + number
 }
 
-/// A row: what is shown of a document and its query.
+/// One row of the table: the observed features of a document and its query.
 pub struct Shown {
     id: i64,
     query: i64,
@@ -237,7 +239,7 @@ pub struct Shown {
     shelf: i32,
 }
 
-/// The only table; a unit is a query.
+/// Generator of the `results` table. A unit is a query.
 struct Results {
     queries: u64,
     search: Search,

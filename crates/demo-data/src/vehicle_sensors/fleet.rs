@@ -1,20 +1,21 @@
-//! The invented fleet: models, depots, the kinds of work and fault codes. Constants, and who a vehicle is.
+//! Fictional fleet for `vehicle-sensors`: van models, depots, maintenance types, fault codes, and the static attributes
+//! of each vehicle.
 
 use super::super::draw::{Keys, below, normal, pick};
 
-/// One model of van.
+/// A van model.
 pub struct Model {
-    /// Value of the column.
+    /// Value of the `model` column.
     pub name: &'static str,
-    /// Share of the fleet; all shares add up to 1.
+    /// Fraction of the fleet; the fractions sum to 1.
     pub share: f64,
-    /// Usual life of a drive belt in km.
+    /// Typical lifetime of a drive belt in km.
     pub belt_km: f64,
-    /// What the model adds to the vibration, mm/s.
+    /// Vibration offset of the model in mm/s.
     pub vibration: f64,
     /// Engine speed per road speed, rpm per km/h.
     pub gearing: f64,
-    /// kg.
+    /// Payload in kg.
     pub payload_kg: i32,
 }
 
@@ -26,11 +27,11 @@ pub const MODELS: [Model; 4] = [
     Model { name: "dart", share: 0.15, belt_km: 16_000.0, vibration: -0.2, gearing: 20.5, payload_kg: 650 },
 ];
 
-/// Depots with their share and how much of the driving is in town.
+/// Depots, with their fraction of the fleet and their fraction of urban driving.
 pub const DEPOTS: [(&str, f64, f64); 5] =
     [("airport", 0.20, 0.25), ("centre", 0.25, 0.70), ("harbour", 0.20, 0.45), ("north", 0.15, 0.35), ("south", 0.20, 0.40)];
 
-/// Kinds of maintenance with their usual cost.
+/// Maintenance types with their typical cost.
 pub const WORK: [(&str, f64); 4] = [("drive_belt", 420.0), ("oil", 160.0), ("tyres", 780.0), ("inspection", 90.0)];
 /// Index of `drive_belt`.
 pub const BELT: usize = 0;
@@ -38,35 +39,35 @@ pub const BELT: usize = 0;
 /// Fault codes: low voltage, overheating, catalyst.
 pub const FAULTS: [&str; 3] = ["P0562", "P0217", "P0420"];
 
-/// One vehicle.
+/// The static attributes of one vehicle.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Vehicle {
-    /// 1, 2, 3 …
+    /// One-based vehicle ID.
     pub id: i64,
-    /// Index of [`MODELS`].
+    /// Index into [`MODELS`].
     pub model: usize,
-    /// Year it was built.
+    /// Year of manufacture.
     pub year: i32,
-    /// Index of [`DEPOTS`].
+    /// Index into [`DEPOTS`].
     pub depot: usize,
-    /// What this very vehicle adds to the vibration, mm/s; stands in no table.
+    /// Vibration offset of this vehicle in mm/s. It is latent and appears in no table.
     pub vibration: f64,
-    /// Minutes after six at which its shift begins.
+    /// Start of the vehicle's shift, in minutes after 06:00.
     pub shift_minutes: i64,
-    /// km at the start.
+    /// Initial odometer reading in km.
     pub odometer_km: f64,
 }
 
-/// Makes vehicles.
+/// Generates vehicles from a seed.
 pub struct Vehicles(Keys<4>);
 
 impl Vehicles {
-    /// Those of a seed.
+    /// Creates a sampler for the given seed.
     pub fn new(seed: u64) -> Self {
         Self(Keys::new(seed, "generate vehicle-sensors vehicle"))
     }
 
-    /// The vehicle of an index: 0, 1, 2 …
+    /// Returns the vehicle with the given zero-based index.
     pub fn at(&self, index: u64) -> Vehicle {
         let draws = self.0.at(index);
         let (model, depot) = draws.pair(0);

@@ -1,9 +1,11 @@
-//! `vehicle-sensors`: delivery vans that report every 20 minutes of their shifts, and what the workshop did to them.
-//! The drive belt turns the water pump and the alternator: as it wears, vibration and coolant temperature rise and
-//! the voltage falls ([`series`]). How many kilometres are left until the workshop replaces it is the question.
+//! Predictive maintenance dataset (`vehicle-sensors`): sensor readings of delivery vans every 20 minutes of a shift,
+//! with maintenance records.
 //!
-//! Every value is a function of (seed, number of rows, vehicle): a vehicle's readings are made in one go, since each
-//! depends on the one before. The number of rows sets how many vehicles there are.
+//! The drive belt turns the water pump and the alternator. As it wears, vibration and coolant temperature rise and the
+//! voltage falls ([`series`]). The label is the belt's remaining useful life in kilometers.
+//!
+//! Every value is a function of (seed, number of rows, vehicle). A vehicle's readings are generated together, because
+//! each depends on the previous one. The number of rows determines the number of vehicles.
 
 mod fleet;
 mod series;
@@ -17,16 +19,16 @@ use arrow::datatypes::SchemaRef;
 use self::series::Fleet;
 use super::{Layout, Table};
 
-/// The tables.
+/// Table names.
 pub const TABLES: &[&str] = &["readings", "vehicles", "maintenance"];
 
-/// The dataset of `rows` readings under `seed`.
+/// Returns the table generators for `rows` readings.
 pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn Table>> {
     let kinds = [Kind::Readings, Kind::Vehicles, Kind::Maintenance];
     kinds.into_iter().map(|kind| Box::new(Part { kind, fleet: Fleet::new(rows, seed) }) as Box<dyn Table>).collect()
 }
 
-/// Which table.
+/// The tables of `vehicle-sensors`.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     Readings,
@@ -34,7 +36,7 @@ enum Kind {
     Maintenance,
 }
 
-/// One of the tables; a unit is a vehicle.
+/// Generator of one of the tables. A unit is a vehicle.
 struct Part {
     kind: Kind,
     fleet: Fleet,

@@ -1,31 +1,32 @@
-//! A vehicle's readings, one after the other, and what the workshop did in between.
+//! Sensor time series simulation for `vehicle-sensors`: each vehicle's readings and maintenance events.
 //!
-//! The belt's state is the number of kilometres that it has left, `left_km`. What it does to the sensors is linear in
-//! the *slip* `1 - left_km / 24,000`; no belt lives longer. The workshop replaces it when `left_km` falls below what is
-//! drawn for each belt (mean 0, standard deviation [`EARLY_OR_LATE_KM`]): nobody can know that, so it bounds what any
-//! model can reach.
+//! The belt's latent state is its remaining life in kilometers, `left_km`. Its effect on the sensors is linear in the
+//! slip, `1 - left_km / 24,000`; no belt lasts longer than 24,000 km.
+//!
+//! The workshop replaces a belt when `left_km` falls below a random threshold with mean 0 and standard deviation
+//! [`REPLACEMENT_NOISE_KM`]. This noise is unobservable, so it bounds the accuracy of any model.
 
 use super::super::draw::{Draws, Keys, exponential, hundredths, normal, tenths, whole};
 use super::fleet::{BELT, DEPOTS, MODELS, Vehicle, Vehicles, WORK};
 
-/// Standard deviation of how early (or late) the workshop replaces a belt, in km.
+/// Standard deviation of how early or late the workshop replaces a belt, in km.
 pub const EARLY_OR_LATE_KM: f64 = 1_500.0;
-/// Kilometres that the longest belt lives; the slip is measured against it.
+/// Maximum belt lifetime in km. The slip is relative to it.
 const LONGEST_KM: f64 = 24_000.0;
-/// Readings of a vehicle if there are enough rows for ten vehicles.
+/// Number of readings per vehicle, if there are enough rows for at least ten vehicles.
 const READINGS: u64 = 2_500;
-/// Readings of a shift of nine hours.
+/// Number of readings in a nine-hour shift.
 const READINGS_PER_DAY: u64 = 27;
-/// 2026-01-05, a Monday, as days since 1970.
+/// 2026-01-05, a Monday, in days since the Unix epoch.
 pub const FIRST_DAY: i64 = 20_458;
-/// Microseconds of a minute.
+/// Microseconds per minute.
 const MINUTE: i64 = 60_000_000;
 /// Hours between two readings.
 const HOURS: f64 = 1.0 / 3.0;
-/// Counters of a vehicle's own events.
+/// Number of random stream counters and event IDs reserved for each vehicle.
 const EVENTS: u64 = 100_000;
 
-/// Slots of a reading's draws; each gives two uniforms.
+/// Indices of a reading's random streams. Each stream gives two uniform samples.
 mod slot {
     pub const DRIVING: usize = 0;
     pub const VIBRATION: usize = 1;
@@ -37,10 +38,10 @@ mod slot {
     pub const ALL: usize = 7;
 }
 
-/// One reading.
+/// One sensor reading.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Reading {
-    /// 1, 2, 3 … over all vehicles.
+    /// One-based ID, unique across all vehicles.
     pub id: i64,
     pub vehicle: i64,
     pub at_us: i64,
@@ -49,35 +50,35 @@ pub struct Reading {
     pub rpm: i32,
     pub ambient_c: f64,
     pub coolant_c: Option<f64>,
-    /// mm/s.
+    /// Vibration in mm/s.
     pub vibration: Option<f64>,
     pub voltage: Option<f64>,
-    /// Index of the fault codes.
+    /// Index into the list of fault codes.
     pub fault: Option<usize>,
-    /// Kilometres that the belt has left; stands in no table.
+    /// Remaining belt life in km. It is latent and appears in no table.
     pub left_km: f64,
 }
 
-/// Something that the workshop did.
+/// One maintenance event.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Event {
     pub id: i64,
     pub vehicle: i64,
     pub at_us: i64,
     pub odometer_km: f64,
-    /// Index of the kinds of work.
+    /// Index into the list of maintenance types.
     pub work: usize,
     pub cost: f64,
 }
 
-/// All about one vehicle, each in order of time.
+/// The readings and maintenance events of one vehicle, each in time order.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Series {
     pub readings: Vec<Reading>,
     pub events: Vec<Event>,
 }
 
-/// Makes vehicles and their series.
+/// Generates vehicles and their time series.
 pub struct Fleet {
     rows: u64,
     vehicles: Vehicles,
@@ -88,7 +89,8 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// A fleet with `rows` readings: 2,500 of a vehicle, fewer if that would be fewer than ten vehicles.
+    /// Creates a fleet with `rows` readings in total. Each vehicle has about 2,500, or fewer if that would leave fewer
+    /// than ten vehicles.
     pub fn new(rows: u64, seed: u64) -> Self {
         Self {
             rows,
@@ -100,22 +102,22 @@ impl Fleet {
         }
     }
 
-    /// Number of vehicles.
+    /// Returns the number of vehicles.
     pub fn vehicles(&self) -> u64 {
         (self.rows / READINGS).max(10).min(self.rows)
     }
 
-    /// Readings of the vehicle that has most.
+    /// Returns the maximum number of readings of any vehicle.
     pub fn readings_per_vehicle(&self) -> u64 {
         self.rows.div_ceil(self.vehicles())
     }
 
-    /// The vehicle of an index.
+    /// Returns the vehicle with the given index.
     pub fn vehicle(&self, index: u64) -> Vehicle {
         self.vehicles.at(index)
     }
 
-    /// Everything that the vehicle of an index reported and went through.
+    /// Simulates the readings and maintenance events of the vehicle with the given index.
     pub fn series(&self, index: u64) -> Series {
         let edge = |index: u64| (u128::from(self.rows) * u128::from(index) / u128::from(self.vehicles())) as u64;
         let mut drive = Drive::start(self, index);
@@ -126,7 +128,7 @@ impl Fleet {
         drive.series
     }
 
-    /// The `number`-th belt of a vehicle.
+    /// Samples the belt with the given sequence number for a vehicle.
     fn belt(&self, vehicle: &Vehicle, number: u64) -> Belt {
         let draws = self.belt_keys.at(vehicle.id as u64 * EVENTS + number);
         let (life, early) = draws.pair(0);
@@ -139,22 +141,23 @@ impl Fleet {
 /// One drive belt.
 struct Belt {
     number: u64,
-    /// Kilometres from new to worn out.
+    /// Lifetime in km.
     life_km: f64,
-    /// What is left, or by how much it is overdue, when the workshop replaces it.
+    /// Remaining life at which the workshop replaces the belt; negative if it is replaced late.
     replaced_at_km: f64,
-    /// A share in (0, 1): what was used up of it before the first reading, for a vehicle's first belt.
+    /// Fraction of the lifetime, in (0, 1), that is used up before the first reading. Applies only to a vehicle's first
+    /// belt.
     used: f64,
 }
 
-/// A vehicle on the road.
+/// Simulation state of one vehicle.
 struct Drive<'a> {
     fleet: &'a Fleet,
     vehicle: Vehicle,
     belt: Belt,
     left_km: f64,
     odometer_km: f64,
-    /// How fast the traffic is, standard normal, remembered from reading to reading.
+    /// Traffic speed as a standard normal autoregressive process.
     traffic: f64,
     next_oil_km: f64,
     next_tyres_km: f64,
@@ -162,7 +165,7 @@ struct Drive<'a> {
 }
 
 impl<'a> Drive<'a> {
-    /// The vehicle before its first reading. Its first belt was fitted some time ago: the first event.
+    /// Creates the state before the first reading. The first event is the earlier installation of the current belt.
     fn start(fleet: &'a Fleet, index: u64) -> Self {
         let vehicle = fleet.vehicle(index);
         let belt = fleet.belt(&vehicle, 0);
@@ -186,7 +189,7 @@ impl<'a> Drive<'a> {
         drive
     }
 
-    /// Drives to the `n`-th reading, which has the number `row` among all.
+    /// Advances to the vehicle's `n`-th reading, whose index in the whole table is `row`.
     fn read(&mut self, n: u64, row: u64) {
         let draws = self.fleet.reading_keys.at(row);
         let (day, at_us) = self.moment(n, &draws);
@@ -208,7 +211,8 @@ impl<'a> Drive<'a> {
         self.series.readings.push(reading);
     }
 
-    /// (days since the first, microseconds since 1970): shifts from Monday to Friday, a reading every 20 minutes.
+    /// Returns the time of the `n`-th reading as (days since the first day, microseconds since the Unix epoch). Shifts
+    /// run from Monday to Friday, with a reading every 20 minutes.
     fn moment(&self, n: u64, draws: &Draws<'_>) -> (i64, i64) {
         let (workday, place) = ((n / READINGS_PER_DAY) as i64, (n % READINGS_PER_DAY) as i64);
         let day = workday / 5 * 7 + workday % 5;
@@ -217,7 +221,7 @@ impl<'a> Drive<'a> {
         (day, minutes * MINUTE + (jitter * 120.0) as i64 * 1_000_000)
     }
 
-    /// Mean speed since the last reading, km/h.
+    /// Samples the mean speed since the last reading, in km/h.
     fn speed(&mut self, draws: &Draws<'_>) -> f64 {
         let (traffic, _) = draws.pair(slot::DRIVING);
         self.traffic = 0.8 * self.traffic + 0.6 * normal(traffic);
@@ -230,7 +234,8 @@ impl<'a> Drive<'a> {
         whole(850.0 + MODELS[self.vehicle.model].gearing * speed_kmh + 90.0 * normal(noise)).clamp(700.0, 4_500.0) as i32
     }
 
-    /// Outside temperature: spring comes, days differ (alike for all), noon is warmer.
+    /// Samples the ambient temperature: a seasonal trend, daily weather shared by all vehicles, and a peak during the
+    /// day.
     fn ambient(&self, day: i64, n: u64, draws: &Draws<'_>) -> f64 {
         let (local, _) = draws.pair(slot::WEATHER);
         let weather = normal(self.fleet.day_keys.at(day as u64).unit(0));
@@ -238,7 +243,7 @@ impl<'a> Drive<'a> {
         2.0 + 0.09 * (day as f64).min(180.0) + 3.0 * weather + 5.0 * noon + 0.4 * normal(local)
     }
 
-    /// What the belt has to do with, and what is missing.
+    /// Samples the sensor values that depend on the belt, some of which are missing.
     fn sensed(&self, speed_kmh: f64, ambient_c: f64, draws: &Draws<'_>) -> Reading {
         let (vibration, _) = draws.pair(slot::VIBRATION);
         let (coolant, _) = draws.pair(slot::COOLANT);
@@ -259,7 +264,7 @@ impl<'a> Drive<'a> {
         }
     }
 
-    /// What the workshop does after the shift's reading: whatever is due.
+    /// Performs any maintenance that is due after the latest reading.
     fn maintain(&mut self) {
         let Some(last) = self.series.readings.last() else { return };
         let at_us = last.at_us;
@@ -279,7 +284,7 @@ impl<'a> Drive<'a> {
         }
     }
 
-    /// A random distance of mean `mean_km` for the event that has just been noted.
+    /// Samples an exponential distance with mean `mean_km`, which is added to the next service interval.
     fn spread(&self, mean_km: f64) -> f64 {
         exponential(mean_km, self.event_draws().unit(0))
     }
@@ -302,7 +307,8 @@ impl<'a> Drive<'a> {
     }
 }
 
-/// Faults come late: low voltage and overheating from a slipping belt, the catalyst at any time.
+/// Samples a fault code. Low voltage and overheating become likely as the belt wears out; catalyst faults occur at a
+/// constant rate.
 fn fault(slip: f64, draws: &Draws<'_>) -> Option<usize> {
     let (low_voltage, hot) = draws.pair(slot::FAULT);
     let (_, catalyst) = draws.pair(slot::VIBRATION);

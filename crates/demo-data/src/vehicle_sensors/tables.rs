@@ -1,4 +1,4 @@
-//! The columns of the tables of `vehicle-sensors` and how rows become record batches.
+//! Arrow schemas and record batch conversion for `vehicle-sensors`.
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -7,7 +7,7 @@ use super::super::arrays::{self, floats, floats_or_null, ints, longs, moments, t
 use super::fleet::{DEPOTS, FAULTS, MODELS, Vehicle, WORK};
 use super::series::{Event, Reading};
 
-/// What the vans reported.
+/// Returns the schema of `readings`, which holds the sensor values.
 pub fn readings_schema() -> SchemaRef {
     arrays::schema(&[
         ("reading_id", DataType::Int64, false),
@@ -24,7 +24,7 @@ pub fn readings_schema() -> SchemaRef {
     ])
 }
 
-/// Rows of [`readings_schema`].
+/// Converts readings to a record batch with [`readings_schema`].
 pub fn readings(rows: &[Reading]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
@@ -42,7 +42,7 @@ pub fn readings(rows: &[Reading]) -> anyhow::Result<RecordBatch> {
     Ok(RecordBatch::try_new(readings_schema(), columns)?)
 }
 
-/// The vans.
+/// Returns the schema of `vehicles`, which holds static attributes.
 pub fn vehicles_schema() -> SchemaRef {
     arrays::schema(&[
         ("vehicle_id", DataType::Int64, false),
@@ -53,7 +53,7 @@ pub fn vehicles_schema() -> SchemaRef {
     ])
 }
 
-/// Rows of [`vehicles_schema`].
+/// Converts vehicles to a record batch with [`vehicles_schema`].
 pub fn vehicles(rows: &[Vehicle]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
@@ -65,7 +65,7 @@ pub fn vehicles(rows: &[Vehicle]) -> anyhow::Result<RecordBatch> {
     Ok(RecordBatch::try_new(vehicles_schema(), columns)?)
 }
 
-/// What the workshop did.
+/// Returns the schema of `maintenance`, which holds workshop events.
 pub fn maintenance_schema() -> SchemaRef {
     arrays::schema(&[
         ("event_id", DataType::Int64, false),
@@ -77,7 +77,7 @@ pub fn maintenance_schema() -> SchemaRef {
     ])
 }
 
-/// Rows of [`maintenance_schema`].
+/// Converts maintenance events to a record batch with [`maintenance_schema`].
 pub fn maintenance(rows: &[Event]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),

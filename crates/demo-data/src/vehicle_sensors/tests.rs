@@ -1,4 +1,4 @@
-//! What the fleet and its tables must look like, whatever the seed.
+//! Statistical properties of `vehicle-sensors` that must hold for any seed.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeSet;
@@ -15,14 +15,14 @@ fn all(fleet: &Fleet) -> Vec<Series> {
     (0..fleet.vehicles()).map(|v| fleet.series(v)).collect()
 }
 
-/// (what the belt truly has left, kilometres until the workshop replaces it) of every reading whose belt is replaced.
+/// Returns (true remaining life, km until replacement) for each reading whose belt is later replaced.
 fn labelled(series: &Series) -> Vec<(f64, f64)> {
     let next = |at: i64| series.events.iter().find(|e| e.work == BELT && e.at_us > at);
     series.readings.iter().filter_map(|r| Some((r.left_km, next(r.at_us)?.odometer_km - r.odometer_km))).collect()
 }
 
-/// Of the best predictor, the belt's true state: what `examples/vehicle-sensors/README.md` states. The workshop is
-/// early or late in a way that no sensor shows.
+/// The belt's true state is the best possible predictor, because no sensor shows how early or late the workshop is.
+/// `examples/vehicle-sensors/README.md` quotes its R².
 #[test]
 fn the_true_state_has_the_stated_r2() {
     for seed in [0, 1, 7] {
@@ -76,7 +76,7 @@ fn sizes_are_exact() {
     }
 }
 
-/// The first column of each table is unique; `vehicle_id` is one of the vehicles.
+/// The first column of each table is unique, and every `vehicle_id` refers to a vehicle.
 #[test]
 fn keys_are_unique_and_foreign_keys_hold() {
     for table in tables(30_000, 5) {

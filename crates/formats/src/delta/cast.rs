@@ -94,7 +94,7 @@ pub(super) fn type_mismatch(name: &str, from: &DataType, to: &DeltaType) -> JobE
         .hint("CAST it to the table's type in `prepare`, or write to a table with a matching column")
 }
 
-/// Returns an error of Arrow as one about a column.
+/// Converts an Arrow error to an error that names the column.
 pub(super) fn arrow_error(name: &str, error: &dyn std::error::Error) -> JobError {
     JobError::at("", format!("column `{name}` cannot be written to the Delta table: {error}"))
 }

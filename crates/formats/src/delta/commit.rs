@@ -156,7 +156,7 @@ impl PendingCommit {
     }
 }
 
-/// Derives a UUID from a text that is unique to the new table.
+/// Derives a UUID from a string that is unique to the new table.
 fn table_id(seed: &str) -> String {
     let hex: String = Sha256::digest(seed.as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{}-{}-4{}-8{}-{}", &hex[..8], &hex[8..12], &hex[12..15], &hex[15..18], &hex[18..30])

@@ -1,5 +1,7 @@
-//! What the Delta kernel asks of us: files listed and read from one of our stores, and the JSON and Parquet of the log decoded.
-//! It writes only checkpoints. The kernel knows no futures, so all of this runs on a thread for work that blocks.
+//! The Delta kernel's `Engine` trait, implemented on top of an `ObjectStore`.
+//!
+//! The kernel uses it to list and read files and to decode the JSON and Parquet files of the log. It writes only
+//! checkpoints. The kernel's API is synchronous, so all calls must run on a blocking thread.
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -32,19 +34,19 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::runtime::Handle;
 use url::Url;
 
-/// What stands in the path of a URL as it is.
+/// The characters that are percent-encoded in a URL path: all but letters, digits and `/-_.=~`.
 const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'=').remove(b'~');
 
-/// The URL of a path in a store with this root, `file:///` or `s3://BUCKET/`.
+/// Returns the URL of a path in the store with the given root, such as `file:///` or `s3://BUCKET/`.
 pub(super) fn url(root: &Url, path: &str) -> Result<Url, url::ParseError> {
     root.join(&format!("/{}", utf8_percent_encode(path, PLAIN)))
 }
 
-/// One store, seen by the kernel.
+/// A Delta kernel engine that is backed by one object store.
 #[derive(Clone)]
 pub(super) struct Reading {
     pub(super) store: Arc<dyn ObjectStore>,
-    /// Root of the store.
+    /// The root URL of the store.
     pub(super) root: Url,
     pub(super) runtime: Handle,
 }
@@ -68,14 +70,14 @@ impl Reading {
 
     fn get(&self, location: &Url) -> KernelResult<Bytes> {
         if (location.scheme(), location.host_str()) != (self.root.scheme(), self.root.host_str()) {
-            return Err(KernelError::generic(format!("{location} lies in another store than the table")));
+            return Err(KernelError::generic(format!("{location} is not in the same object store as the Delta table")));
         }
         let path = Path::from_url_path(location.path()).map_err(KernelError::generic_err)?;
         let read = async { self.store.get(&path).await?.bytes().await };
         self.runtime.block_on(read).map_err(failed)
     }
 
-    /// Rows of files, one file after the other.
+    /// Reads the files one after the other, and decodes each with `open`.
     fn rows<I>(
         &self,
         files: &[FileMeta],

@@ -1,8 +1,8 @@
-//! Delta table features: which ones a write can honour, and the error that names the others.
+//! Delta table features: detects the ones that Sheaf cannot write, and names them in an error.
 //!
-//! A protocol version or a feature list only says what a table may use. Writer version 4, for example, allows CHECK constraints,
-//! but a table without any can be written by a writer that does not evaluate them. The kernel rejects such a table outright, so
-//! this module looks at what the table actually uses.
+//! A protocol version or a feature list only states what a table may use. Writer version 4, for example, allows CHECK
+//! constraints, but a table without any can be written by a writer that does not evaluate them. The kernel rejects such
+//! a table outright, so this module looks at what the table actually uses.
 
 use delta_kernel::Snapshot;
 use delta_kernel::schema::{DataType, StructField};
@@ -11,7 +11,8 @@ use sheaf_job::JobError;
 /// The newest writer version of the protocol.
 const MAX_WRITER_VERSION: i32 = 7;
 
-/// Writer features that a write honours, or that put no requirement on a writer that only adds and removes whole files.
+/// Writer features that Sheaf implements, or that put no requirement on a writer that only adds and removes whole
+/// files.
 const SUPPORTED: [&str; 19] = [
     "allowColumnDefaults",
     "appendOnly",
@@ -44,7 +45,7 @@ const COLUMN_FEATURES: [(&str, &str, &str); 3] = [
     ("delta.invariants", "invariants", "has an invariant"),
 ];
 
-/// Returns an error that names the first feature of the table that a write cannot honour.
+/// Returns an error that names the first feature of the table that Sheaf cannot write.
 pub(super) fn check_writable(snapshot: &Snapshot) -> Result<(), JobError> {
     let configuration = snapshot.table_configuration();
     let version = configuration.protocol().min_writer_version();
@@ -83,5 +84,5 @@ fn check_nested_columns(data_type: &DataType) -> Result<(), JobError> {
 
 fn unsupported(what: &str) -> JobError {
     JobError::at("", format!("this Delta table uses {what}, which is not supported for writing"))
-        .hint("write to another table or folder, and copy the rows from there with a tool that supports it")
+        .hint("write to another table or directory, and copy the rows from there with a tool that supports it")
 }

@@ -21,8 +21,8 @@ use sheaf_job::JobError;
 use super::cast::{arrow_error, cast_primitive, delta_type, type_mismatch};
 use crate::types;
 
-/// The remedy for a column that the table requires and the rows lack.
-const ADD_COLUMN: &str = "name it in `keep`, or make it in `prepare`";
+/// The hint for a column that the table requires and the rows lack.
+const ADD_COLUMN: &str = "list the column in `keep`, or compute it in `prepare`";
 
 /// Everything that decides what the data files of a Delta table contain. It is sent to the workers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -93,7 +93,7 @@ impl DeltaLayout {
         columns.map(|column| (column.name().as_str(), column.physical_name(self.mapping)))
     }
 
-    /// Checks some columns of the rows, when the others are not known yet.
+    /// Checks a subset of the columns, for use when the others are not known yet.
     pub(super) fn check_columns(&self, known: &Schema) -> Result<(), JobError> {
         for field in known.fields() {
             let column = find_column(&self.schema, field.name(), "")?;
@@ -122,7 +122,7 @@ impl DeltaLayout {
             let refuse = |why: &str| JobError::at("", format!("this Delta table is partitioned by `{name}`, {why}"));
             if !super::parts::can_partition(data_type) {
                 let why = format!("which is {data_type}; only string, integer, date and boolean partitions can be written");
-                return Err(refuse(&why).hint("write to another table or folder"));
+                return Err(refuse(&why).hint("write to another table or directory"));
             }
             let Some(values) = rows.column_by_name(name) else {
                 if self.default_value(column, 0)?.is_none() {

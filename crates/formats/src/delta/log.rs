@@ -1,4 +1,4 @@
-//! What the log of a Delta table says: its columns, and which files count.
+//! Delta log replay: reads the schema and the active data files of a table with the Delta kernel.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use crate::types::{self, ColumnSpec};
 /// The tag of a data file that names the job section or model that wrote it.
 pub(super) const WRITER_TAG: &str = "sheaf.writer";
 
-/// A table as of its last version.
+/// The state of a Delta table at its latest version.
 #[derive(Debug)]
 pub struct Log {
     /// The URL of the table.
     pub url: Url,
-    /// Columns that files hold.
+    /// The columns that are stored in the data files.
     pub columns: Vec<Column>,
-    /// Columns whose values the log says for each file.
+    /// The partition columns, whose values the log records for each file.
     pub partitions: Vec<Column>,
     /// The active data files.
     pub files: Vec<File>,
@@ -38,13 +38,13 @@ pub struct Log {
 pub struct Column {
     /// The logical name and the type.
     pub spec: ColumnSpec,
-    /// The name in files and in the log, which stays when a column is renamed.
+    /// The name in the data files and in the log. It does not change when the column is renamed.
     pub stored: String,
     /// The Parquet field id, if the table maps its columns by id.
     pub(super) field_id: Option<i64>,
 }
 
-/// A file that counts.
+/// An active data file: one that was added to the table and has not been removed.
 #[derive(Debug)]
 pub struct File {
     /// The URL of the file.
@@ -52,7 +52,7 @@ pub struct File {
     /// The path exactly as the log spells it.
     pub(super) path: String,
     pub(super) size: u64,
-    /// Values of partition columns by their stored names.
+    /// The partition values, keyed by physical column name.
     pub values: BTreeMap<String, Option<String>>,
     pub(crate) deleted: Option<DeletionVector>,
     /// Statistics as JSON text.
@@ -72,7 +72,7 @@ pub(crate) struct DeletionVector {
     pub(crate) rows: u64,
 }
 
-/// A row of the kernel's answer.
+/// One row of the kernel's scan metadata, which describes one data file.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Row {
@@ -96,7 +96,7 @@ struct Constants {
     default_row_commit_version: Option<i64>,
 }
 
-/// Reads the log. It blocks.
+/// Reads the latest state of the table from its log. It blocks.
 pub(super) fn read(reading: &Reading, table: &Url) -> KernelResult<Log> {
     let snapshot = Snapshot::builder_for(table.as_str()).build(reading)?;
     let schema = snapshot.schema();
@@ -121,9 +121,10 @@ pub(super) fn active_files(snapshot: &SnapshotRef, reading: &Reading) -> KernelR
     for found in scan.scan_metadata(reading)? {
         let (data, selected) = found?.scan_files.into_parts();
         let batch = ArrowEngineData::try_from_engine_data(data)?.record_batch().clone();
-        // What the vector does not reach is selected.
+        // Rows beyond the end of the selection vector are selected.
         let rows = (0..batch.num_rows()).map(|row| Some(selected.get(row).copied().unwrap_or(true)));
         let batch = filter_record_batch(&batch, &rows.collect::<BooleanArray>())?;
+        // Convert the batch to JSON lines, so that serde can decode the nested fields.
         let mut lines = LineDelimitedWriter::new(Vec::new());
         lines.write(&batch)?;
         lines.finish()?;
@@ -140,7 +141,7 @@ fn file(row: Row, table: &Url) -> KernelResult<File> {
         let count = vector.get("cardinality").and_then(serde_json::Value::as_u64);
         count
             .map(|rows| DeletionVector { descriptor: vector, rows })
-            .ok_or_else(|| KernelError::generic("a deletion vector says no number of rows"))
+            .ok_or_else(|| KernelError::generic("a deletion vector has no `cardinality` (number of deleted rows)"))
     });
     let url = table.join(&row.path).map_err(KernelError::generic_err)?;
     let mut constants = row.file_constant_values;
@@ -156,7 +157,7 @@ fn file(row: Row, table: &Url) -> KernelResult<File> {
     })
 }
 
-/// Name of a column's type, as its Parquet files have it.
+/// Returns the name of the type that a column has when it is read from the Parquet files.
 fn kind(stated: &DataType) -> String {
     let own = match stated {
         DataType::Timestamp(TimeUnit::Microsecond, Some(_)) => {

@@ -1,7 +1,7 @@
-//! Column mapping when reading: which column of a data file is which column of the Delta table.
+//! Column mapping for reads: matches the columns of a data file to the columns of the Delta table.
 //!
-//! A file's columns are matched by physical name, or by Parquet field id in `id` mode. Their names mean nothing else: a dropped
-//! column stays in old files, possibly under the name that another column has today.
+//! A file's columns are matched by physical name, or by Parquet field id in `id` mode. They cannot be matched by
+//! logical name: a dropped column stays in old files, possibly under the name that another column has today.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -20,7 +20,7 @@ pub(crate) struct ColumnMapper<'l> {
 /// The mapping from the columns of one data file to those of the table.
 #[derive(Debug, Default)]
 pub(crate) struct FileMapping {
-    /// Logical names by names in the file, where they differ.
+    /// Maps names in the file to logical names, where they differ.
     pub(super) renamed: BTreeMap<String, String>,
     /// Columns of the file that are not the table's column of the same name, and must not be read as it.
     pub(super) hidden: BTreeSet<String>,

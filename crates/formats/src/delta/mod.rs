@@ -1,8 +1,9 @@
-//! Delta tables. The Delta kernel replays the log and writes checkpoints; Sheaf reads and writes the data files and the commits.
+//! Delta Lake tables. The Delta kernel replays the log and writes checkpoints; Sheaf reads and writes the data files
+//! and the commits.
 //!
-//! Reading: `log` lists the active files, `skipping` prunes them by statistics, `mapping` identifies their columns, and `rows`
-//! applies deletion vectors and column mapping. Writing: [`write`] checks the table and commits, `layout` converts the rows, and
-//! `parts` splits them by partition.
+//! Reading: `log` lists the active files, `skipping` prunes them by statistics, `mapping` identifies their columns, and
+//! `rewrite` applies deletion vectors and column mapping. Writing: [`write`] checks the table and commits, `layout`
+//! converts the rows, and `partitioning` splits them by partition.
 
 mod cast;
 mod checkpoint;
@@ -33,7 +34,7 @@ pub(crate) use rows::{describe_file, rewritten};
 pub use skipping::LogStatistics;
 pub use statistics::{FileDescription, NanColumns};
 
-/// Reads the log of the table in a folder.
+/// Reads the log of the Delta table in a directory.
 pub(crate) async fn log(stores: &Stores, folder: &str) -> Result<Log, DataError> {
     let (reading, table) = opened(stores, folder)?;
     let read = tokio::task::spawn_blocking(move || log::read(&reading, &table));
@@ -41,7 +42,7 @@ pub(crate) async fn log(stores: &Stores, folder: &str) -> Result<Log, DataError>
     read.map_err(|error| failed(folder, "readable as", &error))
 }
 
-/// The store of a table for the kernel, and the table's URL there.
+/// Returns a Delta kernel engine for the table's store, and the URL of the table.
 fn opened(stores: &Stores, folder: &str) -> Result<(Reading, Url), DataError> {
     let (store, path) = stores.resolve(folder)?;
     let root = root(folder).map_or_else(|| "file:///".to_owned(), |root| format!("{root}/"));
@@ -50,6 +51,7 @@ fn opened(stores: &Stores, folder: &str) -> Result<(Reading, Url), DataError> {
     Ok((Reading { store, root, runtime: Handle::current() }, table))
 }
 
+/// Returns the input error "not `what` a Delta table", where `what` is a phrase such as "readable as".
 fn failed(folder: &str, what: &str, error: &KernelError) -> DataError {
     DataError::input(folder, format!("not {what} a Delta table: {}", error_text(error)))
 }
@@ -59,13 +61,13 @@ fn error_text(error: &KernelError) -> String {
     error.without_backtrace().to_string().lines().map(str::trim).collect::<Vec<_>>().join(" ")
 }
 
-/// Where a file of the log lies, as our stores name it.
+/// Converts a URL from the Delta log to a location that [`Stores`] can resolve.
 pub(crate) fn location(url: &Url) -> Result<String, DataError> {
     let path = object_store::path::Path::from_url_path(url.path()).map_err(|e| DataError::internal(url.as_str(), e))?;
     let place = &url[..Position::BeforePath];
     match url.scheme() {
         "file" => Ok(locate("/", &path)),
         _ if root(place).is_some() => Ok(locate(place, &path)),
-        scheme => Err(DataError::input(url.as_str(), format!("a Delta table has files at `{scheme}://`, which is not read"))),
+        scheme => Err(DataError::input(url.as_str(), format!("the Delta table refers to files with the unsupported URL scheme `{scheme}://`"))),
     }
 }

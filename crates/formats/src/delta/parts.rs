@@ -1,5 +1,7 @@
-//! Splits rows into the data files of a partitioned Delta table, whose log has one value of each partition column per file. The
-//! columns stay in the files, which readers allow and some tables require.
+//! Partitioned writes: splits rows into the data files of a partitioned Delta table.
+//!
+//! The log records one value of each partition column per file. The partition columns also stay in the files, which
+//! readers allow and some tables require.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +18,7 @@ use super::statistics::{FileDescription, NanColumns};
 use crate::batches::BATCH_ROWS;
 use crate::encoding;
 
-/// Partition values by column, as the log has them.
+/// Partition values by column name, in the string form of the log.
 pub(super) type Values = BTreeMap<String, Option<String>>;
 
 /// The position of a row in a [`PartitionBuffer`]: its batch, and its row in that batch.

@@ -1,5 +1,7 @@
-//! Parquet files of Delta tables that are not read as they are: rows are deleted in them, or columns were renamed since. They are
-//! given on as a stream of Arrow IPC with the rows that count, under the names of today.
+//! Deletion vectors and column renames, applied while reading a Delta data file.
+//!
+//! A Parquet file with deleted rows or renamed columns cannot be read directly. It is converted to an Arrow IPC stream
+//! that has only the live rows, under the current column names.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,13 +24,13 @@ use crate::parquet_file::ParquetFile;
 use crate::pin::PinnedObject;
 use crate::read_transform::Rewritten;
 
-/// Describes a data file of the table at a URL.
+/// Returns the rewrite for a data file of the table at the given URL.
 pub(crate) fn describe_file(table: &Url, file: &File, mapping: FileMapping) -> Rewritten {
     let deleted = file.deleted.as_ref().map(|deleted| deleted.descriptor.to_string());
     Rewritten { table: table.to_string(), names: mapping.renamed, deleted, hidden: mapping.hidden }
 }
 
-/// The rows that count, as Arrow IPC.
+/// Returns the live rows of a file as an Arrow IPC stream.
 pub(crate) fn rewritten(object: &PinnedObject, how: &Rewritten) -> BoxStream<'static, Result<Bytes, DataError>> {
     let (object, how) = (object.clone(), how.clone());
     stream::once(async move { encoded(object, how).await }).try_flatten().boxed()
@@ -68,9 +70,9 @@ async fn encoded(object: PinnedObject, how: Rewritten) -> Result<BoxStream<'stat
     Ok(pieces.map_ok(bytes).try_flatten().boxed())
 }
 
-/// Numbers of the rows that do not count, ascending.
+/// Reads a deletion vector and returns the indexes of the deleted rows in ascending order.
 async fn deleted(object: &PinnedObject, table: &str, vector: &str) -> Result<Vec<u64>, DataError> {
-    let broken = |error: &dyn std::fmt::Display| DataError::input(&object.file().location, format!("deleted rows: {error}"));
+    let broken = |error: &dyn std::fmt::Display| DataError::input(&object.file().location, format!("cannot read the deletion vector: {error}"));
     let vector: DeletionVectorDescriptor = serde_json::from_str(vector).map_err(|e| broken(&e))?;
     let table = Url::parse(table).map_err(|e| broken(&e))?;
     let root = table.join("/").map_err(|e| broken(&e))?;
@@ -79,7 +81,7 @@ async fn deleted(object: &PinnedObject, table: &str, vector: &str) -> Result<Vec
     read.map_err(|e| broken(&e))?.map_err(|e| broken(&e))
 }
 
-/// What lies between deleted rows.
+/// Returns the ranges of rows that are not deleted.
 fn kept(deleted: &[u64], total: u64) -> Vec<Range<u64>> {
     let ends = deleted.iter().copied().chain([total]);
     let starts = [0].into_iter().chain(deleted.iter().map(|row| row + 1));

@@ -1,7 +1,8 @@
-//! Writing to a Delta table: the checks before any row is computed, and the commit of the Parquet files that workers have written
-//! into the table's folder. Readers do not see those files before the commit.
+//! Delta table writes: the checks before any row is computed, and the commit of the Parquet files that workers have
+//! written into the table's directory. Readers do not see those files before the commit.
 //!
-//! A write that the table cannot take fails with [`DataError::Job`]. After that error it is certain that nothing was committed.
+//! A write that the table cannot accept fails with [`DataError::Job`]. After that error it is certain that nothing was
+//! committed.
 
 use std::sync::Arc;
 
@@ -22,25 +23,25 @@ use crate::stores::Stores;
 /// The number of times that a commit is retried after another writer took its version.
 const MAX_CONFLICTS: u32 = 100;
 
-/// A file that becomes part of a table.
+/// A data file to add to a Delta table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Added {
-    /// Path below the table's folder.
+    /// The path relative to the table's directory.
     pub path: String,
-    /// Rows in it.
+    /// The number of rows in the file.
     pub rows: u64,
     /// Its size, partition values and statistics.
     pub description: FileDescription,
 }
 
-/// Who adds files to a table, and how.
+/// Identifies the writer of a commit and its write mode.
 #[derive(Debug, Clone)]
 pub struct Addition {
     /// The id of the run. A run commits at most once.
     pub run: String,
     /// The job section or model that owns the new files.
     pub writer: String,
-    /// The treatment of the table's existing rows.
+    /// Determines whether the table's existing rows are kept or replaced.
     pub mode: Mode,
 }
 
@@ -52,7 +53,7 @@ enum WriteError {
     Rejected(#[from] JobError),
 }
 
-/// Returns whether a folder holds a Delta table.
+/// Returns whether a directory holds a Delta table.
 pub async fn is_table(stores: &Stores, folder: &str) -> Result<bool, DataError> {
     Ok(!stores.list(&format!("{}/_delta_log", folder.trim_end_matches('/'))).await?.is_empty())
 }
@@ -167,7 +168,7 @@ async fn write_checkpoint(stores: &Stores, folder: &str) {
         Ok(table.map_or(Ok(()), |snapshot| checkpoint::write(snapshot, reading))?)
     };
     if let Err(error) = with_table(stores, folder, write).await {
-        tracing::warn!(folder, %error, "the checkpoint of the Delta table was not written");
+        tracing::warn!(folder, %error, "failed to write a checkpoint of the Delta table");
     }
 }
 
@@ -196,7 +197,7 @@ fn committed_rows(table: Option<&Snapshot>, reading: &Reading, run: &str) -> Ker
     Ok(snapshot.get_app_id_version(&transaction_id(run), reading)?.and_then(|rows| u64::try_from(rows).ok()))
 }
 
-/// Runs blocking work on the latest snapshot of the table in a folder, or on `None` if there is no table.
+/// Runs a blocking function on the latest snapshot of the table in a directory, or on `None` if there is no table.
 async fn with_table<T: Send + 'static>(
     stores: &Stores,
     folder: &str,

@@ -20,9 +20,10 @@ use super::{Input, RangeReader, RowFormat, Rows};
 const MAGIC: &[u8] = b"ARROW1";
 /// The footer's length as 32 bits, followed by the magic bytes.
 const TRAILER_BYTES: u64 = 10;
-/// Begins files of the first version of Feather, which are something else.
+/// The first bytes of a Feather V1 file, which is not in the Arrow IPC format.
 const FEATHER_1: &[u8] = b"FEA1";
 
+/// The Arrow IPC format.
 pub(super) struct ArrowIpc;
 
 impl RowFormat for ArrowIpc {
@@ -30,10 +31,10 @@ impl RowFormat for ArrowIpc {
         let mut head = Vec::new();
         file.by_ref().take(FEATHER_1.len() as u64).read_to_end(&mut head).map_err(|error| error.to_string())?;
         if head == FEATHER_1 {
-            return Err("Feather files of the first version are not read: write it once more by a newer program".to_owned());
+            return Err("Feather V1 files are not supported; rewrite the file as Feather V2 (Arrow IPC) or Parquet".to_owned());
         }
         let reader = StreamReader::try_new(Cursor::new(head).chain(file), None).map_err(unreadable)?;
-        // A file without rows has columns all the same.
+        // Start with an empty batch, so that a file without rows still reports its schema.
         let none = RecordBatch::new_empty(reader.schema());
         Ok(Box::new(std::iter::once(Ok(none)).chain(reader.map(|batch| batch.map_err(unreadable)))))
     }

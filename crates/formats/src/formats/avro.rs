@@ -1,4 +1,4 @@
-//! Avro container files.
+//! Avro object container files, decoded with arrow-avro.
 
 mod framing;
 
@@ -17,6 +17,7 @@ use crate::{table, types};
 pub(super) use framing::SYNC_MARKER_BYTES;
 use framing::{BlockPosition, FramedInput};
 
+/// The Avro format.
 pub(super) struct Avro;
 
 impl RowFormat for Avro {
@@ -26,7 +27,7 @@ impl RowFormat for Avro {
         let file = FramedInput { file, position: Rc::clone(&position) };
         let reader = ReaderBuilder::new().with_batch_size(BATCH_ROWS).build(file).map_err(failed)?;
         position.set(BlockPosition::Start);
-        // A file without rows has columns all the same.
+        // Start with an empty batch, so that a file without rows still reports its schema.
         let none = RecordBatch::new_empty(reader.schema());
         let batches = std::iter::once(Ok(none)).chain(reader);
         Ok(Box::new(batches.map(move |batch| batch.and_then(|batch| without_unions(&batch)).map_err(failed))))
@@ -40,7 +41,7 @@ pub(super) fn measure_header(head: &[u8]) -> Option<usize> {
     is_valid.then_some(head.len() - rest.len())
 }
 
-/// Numbers of several types as those of one that holds them all.
+/// Converts each column that is a union of numeric types to a single type that holds all of them.
 fn without_unions(batch: &RecordBatch) -> Result<RecordBatch, arrow::error::ArrowError> {
     let schema = batch.schema_ref();
     if !schema.fields().iter().any(|field| matches!(field.data_type(), DataType::Union(_, _))) {
@@ -54,7 +55,7 @@ fn without_unions(batch: &RecordBatch) -> Result<RecordBatch, arrow::error::Arro
     RecordBatch::try_new(Arc::new(Schema::new(fields.collect::<Vec<_>>())), columns)
 }
 
-/// The values of a union, if all of them are numbers or null.
+/// Returns the values of a union as one numeric array, or `None` if a member type is neither numeric nor null.
 fn numbers(union: &UnionArray) -> Option<ArrayRef> {
     let DataType::Union(fields, _) = union.data_type() else { return None };
     let mut kinds = fields.iter().map(|(_, field)| types::name(field.data_type()));

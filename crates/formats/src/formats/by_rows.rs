@@ -1,4 +1,4 @@
-//! What all formats share whose files are read from the beginning to the end: each only turns bytes into rows.
+//! Adapts a [`RowFormat`], which only decodes a file sequentially, to the [`FileFormat`] trait.
 
 use async_trait::async_trait;
 use sheaf_job::{Format, JobError, Table};
@@ -12,7 +12,7 @@ use crate::stores::Stores;
 use crate::table::{Facts, OpenTable, Partitions};
 use crate::text::wanted;
 
-/// A format, and what decodes its files.
+/// A format and the decoder for its files.
 pub(super) struct ByRows(pub(super) Format, pub(super) &'static dyn RowFormat);
 
 #[async_trait]
@@ -30,7 +30,7 @@ impl FileFormat for ByRows {
     }
 }
 
-/// Opens files of a format that is read row by row.
+/// Infers the schema and counts the rows of a table whose files are decoded sequentially.
 async fn open_rows(
     stores: &Stores,
     files: Vec<PinnedFile>,
@@ -41,12 +41,12 @@ async fn open_rows(
     let wanted = wanted(table, at)?;
     let found = survey((format, by_rows), stores, with_bytes(files), &wanted).await?;
     if found.columns.is_empty() {
-        return Err(JobError::at(at, format!("nothing but empty files found at {}", table.path)).into());
+        return Err(JobError::at(at, format!("all files at {} are empty", table.path)).into());
     }
     for name in wanted.declared.keys() {
         if found.columns.iter().all(|column| column.name != *name) {
             let names: Vec<&str> = found.columns.iter().map(|column| column.name.as_str()).collect();
-            let error = JobError::at(format!("{at}.schema.{name}"), format!("column `{name}` is not in the files"));
+            let error = JobError::at(format!("{at}.schema.{name}"), format!("column `{name}` not found in the files"));
             return Err(error.hint(format!("columns: {}", names.join(", "))).into());
         }
     }

@@ -1,4 +1,5 @@
-//! Delimited text: one pass over all files says columns and rows. How it is spelled is for [`crate::text`] to find out.
+//! CSV and other delimited text. One pass over all files infers the column types and counts the rows. Dialect detection
+//! and parsing are in the `text` module.
 
 use async_trait::async_trait;
 use sheaf_job::{CsvOptions, Format, JobError, Table};
@@ -12,6 +13,7 @@ use crate::table::{Facts, OpenTable, Partitions};
 use crate::text;
 use crate::text::wanted;
 
+/// The CSV format, with any delimiter.
 pub(super) struct Delimited;
 
 #[async_trait]
@@ -36,9 +38,10 @@ impl FileFormat for Delimited {
     }
 }
 
+/// Detects the CSV dialect, unless the table uses the version 0.1 rules, and then infers the schema.
 async fn open_text(stores: &Stores, mut files: Vec<PinnedFile>, table: &Table, at: &str) -> Result<OpenTable, DataError> {
     if table.csv.delimiter.is_some_and(|delimiter| !delimiter.is_ascii() || matches!(delimiter, '"' | '\n' | '\r')) {
-        return Err(JobError::at(format!("{at}.csv.delimiter"), "not a single ASCII character that can separate").into());
+        return Err(JobError::at(format!("{at}.csv.delimiter"), "the delimiter must be a single ASCII character other than a double quote or a line break").into());
     }
     if !table.rules.finds_out() {
         return read_text(stores, files, table, &table.csv, at).await;
@@ -51,7 +54,7 @@ async fn open_text(stores: &Stores, mut files: Vec<PinnedFile>, table: &Table, a
     }
 }
 
-/// Opens files whose layout is known.
+/// Infers the schema of files whose CSV dialect is already known.
 async fn read_text(
     stores: &Stores,
     files: Vec<PinnedFile>,

@@ -1,5 +1,8 @@
-//! JSON: records one after the other, a line each or not, as one list, or as one record that is a whole table. Fields of records within records are columns of their
-//! own (`user: {age: 3}` is `user_age`); lists of numbers are vectors, others stay text as they are written. What type a column has depends on all its values.
+//! JSON reader: accepts JSON Lines, concatenated objects, an array of objects, or one object that holds a whole table.
+//!
+//! Nested objects are flattened, so `user: {age: 3}` becomes the column `user_age`. Arrays of numbers become vectors,
+//! and other arrays stay strings of JSON. All values are decoded as strings, and the type of a column is inferred from
+//! all of them.
 
 mod whole;
 
@@ -17,9 +20,9 @@ use serde_json::value::RawValue;
 use super::{Input, MAX_RECORD_BYTES, RowFormat, Rows, batch_rows, found};
 use crate::text::MAX_COLUMNS;
 
-/// Bytes that are asked for at once.
+/// The minimum number of bytes to buffer in one refill.
 const PIECE: usize = 1 << 20;
-/// Bytes of records in one batch.
+/// The size of input at which a batch is finished.
 const BATCH_BYTES: usize = 64 << 20;
 /// The deepest nesting of objects in a record. Flattening recurses once per level.
 const MAX_DEPTH: usize = 128;
@@ -30,6 +33,7 @@ pub(super) const OBJECT: &str = "json object";
 /// A key in the metadata of a field that has a JSON string among its values.
 pub(super) const HAS_STRINGS: &str = "json strings";
 
+/// The JSON format.
 pub(super) struct Json;
 
 impl RowFormat for Json {
@@ -60,14 +64,15 @@ impl RowFormat for JsonRange {
     }
 }
 
+/// An iterator that decodes JSON records to batches of string columns.
 struct Records {
     file: Input,
-    /// What was read and not yet used begins at `at`.
+    /// The read buffer. The unconsumed part starts at `offset`.
     text: Vec<u8>,
     at: usize,
     ended: bool,
     count: u64,
-    /// Whether the first record was looked at, which may be all.
+    /// Whether the first record has been checked for being a whole table in one object.
     looked: bool,
     columns: Columns,
 }
@@ -92,10 +97,10 @@ impl Iterator for Records {
 }
 
 impl Records {
-    /// Takes in the next record, and says how long it is; `None` at the end.
+    /// Appends the next record to the columns and returns its length in bytes. Returns `None` at the end of the file.
     fn record(&mut self) -> Result<Option<usize>, String> {
         loop {
-            // Between records stand blanks, or the brackets and commas of a list.
+            // Skip whitespace, a byte order mark, and the brackets and commas of a top-level array.
             let is_between = |byte: &u8| byte.is_ascii_whitespace() || matches!(byte, b'[' | b',' | b']' | 0xEF | 0xBB | 0xBF);
             self.at += self.text[self.at..].iter().take_while(|byte| is_between(byte)).count();
             let rest = &self.text[self.at..];
@@ -104,6 +109,7 @@ impl Records {
                 match values.next() {
                     Some(Ok(record)) => {
                         let length = values.byte_offset();
+                        // If the file's only object holds a whole table, replace the buffer with that table's records.
                         if !std::mem::replace(&mut self.looked, true)
                             && let Some(table) = whole::records(&record)?
                         {
@@ -117,6 +123,7 @@ impl Records {
                         self.count += 1;
                         return Ok(Some(length));
                     }
+                    // Before failing, retry with Python's `NaN` and `Infinity` replaced by valid JSON.
                     Some(Err(error)) if !error.is_eof() || self.ended => match whole::in_json(rest) {
                         Some(text) => {
                             (self.text, self.at) = (text, 0);
@@ -134,7 +141,7 @@ impl Records {
         }
     }
 
-    /// Whether nothing stands behind the next record of this length.
+    /// Returns whether the next record, which has `length` bytes, is the last one in the file.
     fn is_last(&mut self, length: usize) -> Result<bool, String> {
         loop {
             if !self.text[self.at + length..].trim_ascii().is_empty() {
@@ -147,7 +154,8 @@ impl Records {
         }
     }
 
-    /// Reads on: at least as much as is there already, so that a long record is not looked at again and again.
+    /// Reads more input. The buffer at least doubles, so that a long record is parsed only a logarithmic number of
+    /// times.
     fn fill(&mut self) -> Result<(), String> {
         self.text.drain(..self.at);
         self.at = 0;
@@ -169,12 +177,12 @@ impl Records {
     }
 }
 
-/// What is wrong, without places that count from the beginning of the record.
+/// Returns the error message without its line and column, which are relative to the start of the record.
 fn explained(error: &serde_json::Error) -> String {
     error.to_string().split(" at line ").next().unwrap_or_default().to_owned()
 }
 
-/// Fields of an object in their order, the values as they are written.
+/// The fields of a JSON object in order, with unparsed values.
 struct Record<'a>(Vec<(Name<'a>, &'a RawValue)>);
 
 impl<'de> Deserialize<'de> for Record<'de> {
@@ -199,7 +207,7 @@ impl<'de> Deserialize<'de> for Record<'de> {
     }
 }
 
-/// A text that is copied only where it is not written as it is.
+/// A JSON string that is borrowed from the input unless it contains escape sequences.
 struct Name<'a>(Cow<'a, str>);
 
 impl<'de> Deserialize<'de> for Name<'de> {
@@ -209,7 +217,7 @@ impl<'de> Deserialize<'de> for Name<'de> {
             type Value = Name<'de>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a text")
+                f.write_str("a string")
             }
 
             fn visit_borrowed_str<E>(self, text: &'de str) -> Result<Self::Value, E> {
@@ -224,14 +232,14 @@ impl<'de> Deserialize<'de> for Name<'de> {
     }
 }
 
-/// Columns of text that grow by records.
+/// Builds a batch of string columns, one record at a time.
 #[derive(Default)]
 struct Columns {
     names: HashMap<String, usize>,
     columns: Vec<Column>,
     /// Flattened names of the fields that held an object in this batch.
     objects: HashSet<String>,
-    /// Whether no more columns are wanted.
+    /// Whether the set of columns is fixed, so that other fields are ignored.
     closed: bool,
     rows: usize,
 }
@@ -239,13 +247,14 @@ struct Columns {
 struct Column {
     name: String,
     texts: StringBuilder,
-    /// Whether all its values are texts.
+    /// Whether all non-null values are JSON strings.
     quoted: bool,
     /// Whether any of its values is a string.
     has_strings: bool,
 }
 
 impl Columns {
+    /// Creates a builder that collects only the named columns.
     fn only(names: impl Iterator<Item = String>) -> Self {
         let mut columns = Self::default();
         for name in names {
@@ -255,7 +264,7 @@ impl Columns {
         columns
     }
 
-    /// The place of a column; `None` where it is not wanted.
+    /// Returns the index of a column, adding it if it is new. Returns `None` if the projection excludes it.
     fn at(&mut self, name: &str) -> Option<usize> {
         if let Some(at) = self.names.get(name) {
             return Some(*at);
@@ -279,6 +288,7 @@ impl Columns {
         Ok(())
     }
 
+    /// Appends the fields of an object, flattening nested objects. `prefix` is the column name of the enclosing field.
     fn fields(&mut self, above: &str, record: &Record<'_>, depth: usize) -> Result<(), String> {
         if depth > MAX_DEPTH {
             return Err(format!(
@@ -312,12 +322,12 @@ impl Columns {
         let rows = self.rows;
         let Some(at) = self.at(name) else { return Ok(()) };
         if at >= MAX_COLUMNS {
-            let remedy = "write it as a list of records, in pandas by `to_json(path, orient=\"records\")`";
+            let remedy = "write the table as an array of records, in pandas with `to_json(path, orient=\"records\")`";
             return Err(format!("more than {MAX_COLUMNS} columns; {remedy}"));
         }
         let column = &mut self.columns[at];
         if ArrayBuilder::len(&column.texts) > rows {
-            return Err(format!("two fields make the column `{name}`"));
+            return Err(format!("duplicate column `{name}`: two fields have this name after flattening"));
         }
         column.texts.append_nulls(rows - ArrayBuilder::len(&column.texts));
         column.texts.append_option(text);
@@ -390,7 +400,7 @@ mod tests {
             (r#"{"a": 1} {"a": }"#, "record 2: expected value"),
             (r#"{"a": 1} {"a": 2"#, "record 2: EOF while parsing an object"),
             ("[1, 2]", "record 1: invalid type: integer `1`, expected a record `{\"column\": value, …}`"),
-            (r#"{"a_b": 1, "a": {"b": 2}}"#, "record 1: two fields make the column `a_b`"),
+            (r#"{"a_b": 1, "a": {"b": 2}}"#, "record 1: duplicate column `a_b`: two fields have this name after flattening"),
         ] {
             assert_eq!(read(text).unwrap_err(), expected, "{text}");
         }

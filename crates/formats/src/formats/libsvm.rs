@@ -1,5 +1,7 @@
-//! `label index:value …` a line, as LIBSVM, SVMlight and XGBoost have it. Feature 3 is the column `f3`; what a line leaves out is
-//! 0. The label is `label`, and the query of SVMlight's rankings `qid`.
+//! LIBSVM reader: one `label index:value ...` line per row, as used by LIBSVM, SVMlight and XGBoost.
+//!
+//! Feature 3 becomes the column `f3`, and a feature that a line omits is 0. The label becomes the column `label`, and
+//! the query id of SVMlight ranking data becomes `qid`.
 
 use std::collections::HashSet;
 use std::io::{BufRead, Read};
@@ -10,11 +12,12 @@ use arrow::datatypes::{DataType, Field, Schema};
 
 use super::{Input, MAX_RECORD_BYTES, RowFormat, Rows, batch_rows, found};
 
-/// The largest index of a feature: each is a column.
+/// The largest feature index. It is limited because each feature becomes a dense column.
 const MOST_FEATURES: usize = 16_384;
 const LABEL: &str = "label";
 const QUERY: &str = "qid";
 
+/// The LIBSVM format.
 pub(super) struct Libsvm;
 
 impl RowFormat for Libsvm {
@@ -33,21 +36,22 @@ impl RowFormat for Libsvm {
     }
 }
 
+/// An iterator that decodes LIBSVM lines to record batches.
 struct Lines {
     file: Input,
-    /// Features that are wanted; absent: all.
+    /// The indexes of the features to read, or `None` for all.
     features: Option<Vec<usize>>,
     line: u64,
     ended: bool,
 }
 
-/// What some lines hold.
+/// The parsed lines of one batch, in sparse form.
 #[derive(Default)]
 struct Block {
     labels: StringBuilder,
     queries: StringBuilder,
     has_queries: bool,
-    /// (row, feature, value).
+    /// The entries as (row, feature index, value).
     cells: Vec<(usize, usize, f64)>,
     /// The features that occur in `cells`.
     features: HashSet<usize>,
@@ -84,21 +88,21 @@ impl Block {
         let mut words = line.split('#').next().unwrap_or_default().split_ascii_whitespace();
         let Some(label) = words.next() else { return Ok(()) };
         if label.contains(':') {
-            return Err(format!("`{label}` stands where the label belongs"));
+            return Err(format!("expected a label at the start of the line, found `{label}`"));
         }
         self.labels.append_value(label);
         let mut query = None;
         for word in words {
-            let (index, value) = word.split_once(':').ok_or_else(|| format!("`{word}` is not written `index:value`"))?;
+            let (index, value) = word.split_once(':').ok_or_else(|| format!("expected `index:value`, found `{word}`"))?;
             if index == QUERY {
                 query = Some(value);
                 continue;
             }
-            let index: usize = index.parse().map_err(|_| format!("`{index}` is no index of a feature"))?;
+            let index: usize = index.parse().map_err(|_| format!("invalid feature index `{index}`"))?;
             if index > MOST_FEATURES {
-                return Err(format!("feature {index}: a table has at most {MOST_FEATURES} of them"));
+                return Err(format!("feature index {index} exceeds the maximum of {MOST_FEATURES}"));
             }
-            let value = value.parse().map_err(|_| format!("`{value}` is no number"))?;
+            let value = value.parse().map_err(|_| format!("`{value}` is not a number"))?;
             self.cells.push((self.rows, index, value));
             self.features.insert(index);
         }
@@ -108,6 +112,7 @@ impl Block {
         Ok(())
     }
 
+    /// Converts the entries to dense columns: the `wanted` features, or all that occur in this batch.
     fn columns(mut self, wanted: Option<&[usize]>) -> Result<RecordBatch, String> {
         let mut features: Vec<usize> = match wanted {
             Some(wanted) => wanted.to_vec(),
@@ -162,9 +167,9 @@ mod tests {
     #[test]
     fn what_is_wrong_is_said_with_its_line() {
         for (text, expected) in [
-            ("1 1:2\n1 x\n", "line 2: `x` is not written `index:value`"),
-            ("1:2\n", "line 1: `1:2` stands where the label belongs"),
-            ("1 70000:2\n", "line 1: feature 70000: a table has at most 16384 of them"),
+            ("1 1:2\n1 x\n", "line 2: expected `index:value`, found `x`"),
+            ("1:2\n", "line 1: expected a label at the start of the line, found `1:2`"),
+            ("1 70000:2\n", "line 1: feature index 70000 exceeds the maximum of 16384"),
         ] {
             assert_eq!(read(text, None).unwrap_err(), expected);
         }

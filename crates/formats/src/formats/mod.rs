@@ -1,5 +1,8 @@
-//! Formats of tables. Each is a file here and a line in [`of`]: a [`FileFormat`], or, where files are read from the beginning to the
-//! end, a [`RowFormat`] that only turns bytes into rows. Finding files, pins and partitions are the same for all ([`crate::table`]).
+//! File formats: Parquet, CSV, JSON, Arrow IPC, Avro and LIBSVM.
+//!
+//! Each format is one module and one line in [`file_format`]. It implements [`FileFormat`], or, if its files are read
+//! sequentially, the simpler [`RowFormat`], which only decodes bytes to record batches. File discovery, pinning and
+//! partitions are the same for all formats and belong to the `table` module.
 
 mod arrow_ipc;
 mod avro;
@@ -38,16 +41,16 @@ pub use random_access::FileBytes;
 use random_access::RangeReader;
 pub(crate) use row_pass::RowPass;
 
-/// A file from its beginning on, unpacked.
+/// A buffered reader over the decompressed content of a file.
 type Input = Box<dyn BufRead + Send>;
 
-/// Rows of a file in their order, or what is wrong with it.
+/// The record batches of a file in order. An error is a message about the file's content.
 type Rows = Box<dyn Iterator<Item = Result<RecordBatch, String>>>;
 
-/// What reads the files of a format.
+/// Returns the implementation of a format.
 pub fn of(format: Format) -> &'static dyn FileFormat {
     match format {
-        // The log of a Delta table says which Parquet files count.
+        // The data files of a Delta table are Parquet files. The log only selects them.
         Format::Parquet | Format::Delta => &self::parquet::Parquet,
         Format::Csv => &delimited::Delimited,
         Format::Json => &ByRows(Format::Json, &json::Json),
@@ -57,40 +60,42 @@ pub fn of(format: Format) -> &'static dyn FileFormat {
     }
 }
 
-/// A file format.
+/// A file format that can infer the schema of a table and plan a scan of it.
 #[async_trait]
 pub trait FileFormat: Sync {
-    /// Columns, load units and facts of files, without what stands in their paths; `at` names the table in messages.
+    /// Reads the columns, load units and statistics of the files, not including partition columns. `at` is the table's
+    /// path in the job file, for error messages.
     async fn open(&self, stores: &Stores, files: Vec<PinnedFile>, table: &Table, at: &str) -> Result<OpenTable, DataError>;
 
-    /// The same of a table that was pinned before, and whose document tells of no pass over its files.
+    /// Opens a table that was pinned earlier and has no stored result of schema inference.
     async fn reopen(&self, stores: &Stores, table: &QueryTable, at: &str) -> Result<OpenTable, DataError> {
         let like = Table::default();
         self.open(stores, table.files.clone(), &like, at).await
     }
 
-    /// How a table is read whose document tells of such a pass. Nothing is opened.
+    /// Returns the source and the statistics of a table from its stored result of schema inference. No file is opened.
     fn known(&self, table: &QueryTable, surveyed: Surveyed) -> (Source, Facts);
 
-    /// Whether a scan can skip rows by its filters.
+    /// Returns whether a scan can use its filters to skip rows.
     fn skips_rows(&self) -> bool {
         false
     }
 
-    /// Whether opening tells of values that are others than those of their folders.
+    /// Returns whether [`FileFormat::open`] itself warns about values in the files that differ from the partition
+    /// values in their paths.
     fn compares_with_folders(&self) -> bool {
         false
     }
 
-    /// What decodes a whole file, where the query engine has no source of its own.
+    /// Returns the decoder for whole files, if the format is not scanned by one of DataFusion's own file sources.
     fn by_rows(&self) -> Option<&'static dyn RowFormat> {
         None
     }
 }
 
-/// A format whose files are read one row after the other.
+/// A format whose files are decoded sequentially.
 pub trait RowFormat: Sync {
-    /// Whether files are letters, which may be packed or have another encoding.
+    /// Returns whether the files are text, which may be compressed or use an encoding other than UTF-8.
     fn is_text(&self) -> bool {
         false
     }
@@ -100,15 +105,15 @@ pub trait RowFormat: Sync {
         false
     }
 
-    /// Reads a file. Columns that are not among the wanted ones, where there are such, may be left out. Fields of [`found`] hold
-    /// text whose type depends on all files.
+    /// Decodes a file. If `wanted` is given, other columns may be left out. Fields created by [`untyped_field`] hold
+    /// strings whose type is inferred from all files.
     ///
     /// # Errors
-    /// The file is none of the format.
+    /// The file is not in this format.
     fn rows(&self, file: Input, wanted: Option<&Schema>) -> Result<Rows, String>;
 
-    /// Reads a file through the index in its footer. Returns `None` if the file is of a kind that has no footer; it is then
-    /// read by [`RowFormat::rows`].
+    /// Reads a file through the index in its footer. Returns `None` if the file is of a kind that has no footer; it is
+    /// then read by [`RowFormat::read_batches`].
     ///
     /// # Errors
     /// The footer is missing or corrupt.
@@ -117,7 +122,7 @@ pub trait RowFormat: Sync {
     }
 }
 
-/// Spark leaves files without a byte where a part has no rows.
+/// Drops zero-byte files, unless all files are empty. Spark writes such files for partitions without rows.
 fn with_bytes(mut files: Vec<PinnedFile>) -> Vec<PinnedFile> {
     if files.iter().any(|file| file.size > 0) {
         files.retain(|file| file.size > 0);
@@ -125,13 +130,13 @@ fn with_bytes(mut files: Vec<PinnedFile>) -> Vec<PinnedFile> {
     files
 }
 
-/// Rows that are decoded at once.
+/// The maximum number of rows in a decoded batch.
 const BATCH_ROWS: usize = 8192;
-/// The most values in a decoded batch. A sparse file of a few kilobytes can otherwise expand to gigabytes.
+/// The maximum number of values in a decoded batch. A sparse file of a few kilobytes can otherwise expand to gigabytes.
 const BATCH_VALUES: usize = 1 << 23;
 /// The longest JSON record or LIBSVM line. A record is held in memory as a whole.
 const MAX_RECORD_BYTES: usize = 1 << 30;
-/// Batches that may wait for whoever reads them.
+/// The number of decoded batches that are buffered for the consumer.
 const AHEAD: usize = 2;
 
 /// Returns how many rows of a table of this width are decoded at once.
@@ -139,21 +144,22 @@ fn batch_rows(columns: usize) -> usize {
     (BATCH_VALUES / columns.max(1)).clamp(1, BATCH_ROWS)
 }
 
-/// Key in the metadata of fields whose text says its type by its values.
+/// The metadata key that marks a string field whose type must be inferred from its values.
 const FOUND: &str = "found";
 
-/// A column of text whose type its values say; `quoted` where the file calls all of them texts.
+/// Returns a string field whose type must be inferred from its values. `quoted` is true if the file writes all of them
+/// as quoted strings.
 fn found(name: &str, quoted: bool) -> Field {
     let how = if quoted { "quoted" } else { "bare" };
     Field::new(name, DataType::Utf8, true).with_metadata(HashMap::from([(FOUND.to_owned(), how.to_owned())]))
 }
 
-/// How text of files that are no delimited text is read.
+/// Returns the options for parsing string values in text formats other than CSV.
 fn options() -> CsvOptions {
     CsvOptions { lenient: true, ..CsvOptions::default() }
 }
 
-/// Rows of a file as columns of a table; `location` names it in errors.
+/// Reads a file as batches with the table's schema. `location` identifies the file in errors.
 pub fn rows(
     format: &'static dyn RowFormat,
     location: String,
@@ -165,7 +171,7 @@ pub fn rows(
     raw.map(move |batch| fitted(&batch?, &schema).map_err(|message| DataError::input(&location, message))).boxed()
 }
 
-/// Rows of a file as the format has them. They are decoded on a thread for work that blocks.
+/// Reads a file as batches with the format's own columns. Decoding runs on a blocking thread.
 fn raw(
     format: &'static dyn RowFormat,
     location: String,
@@ -175,7 +181,7 @@ fn raw(
     let (sender, receiver) = mpsc::channel(AHEAD);
     let runtime = Handle::current();
     let (name, task) = (location.clone(), move || {
-        // Decoders hand errors of their input on as text: the error itself waits here.
+        // Decoders reduce I/O errors to strings, so the original error is saved here.
         let broken = Arc::new(Mutex::new(None));
         let keep = Arc::clone(&broken);
         let remember = move |error: DataError| {
@@ -196,7 +202,7 @@ fn raw(
         };
         for batch in rows {
             let batch = batch.map_err(&error);
-            // Nobody may be waiting any more, as behind a LIMIT.
+            // The receiver may have been dropped, for example after a LIMIT was reached.
             if batch.is_err() | sender.blocking_send(batch).is_err() {
                 return;
             }
@@ -209,15 +215,16 @@ fn raw(
             if let Some(batch) = receiver.recv().await {
                 return Ok(Some((batch?, (receiver, task))));
             }
-            // A decoder that panics has not come to the end of the file.
-            task.await.map_err(|_| DataError::input(&name, "not readable: decoding failed"))?;
+            // The channel also closes if the decoder panics, which must not be mistaken for the end of the file.
+            task.await.map_err(|_| DataError::input(&name, "cannot read the file: decoding failed"))?;
             Ok(None)
         }
     })
     .boxed()
 }
 
-/// Rows as the table has them: its columns by name, in its types; what the file does not have is null.
+/// Converts a batch to the table's schema. Columns are matched by name and cast, and missing columns are filled with
+/// nulls.
 fn fitted(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch, String> {
     // Reversed, so that the first of several columns with one name wins.
     let fields = batch.schema_ref().fields().iter().enumerate().rev();

@@ -1,4 +1,4 @@
-//! Parquet: footers say columns and rows, and a row group is what is read as one.
+//! Parquet tables. The schema and the row counts come from the file footers, and each row group is one load unit.
 
 use async_trait::async_trait;
 use sheaf_job::{Format, JobError, Table};
@@ -12,6 +12,7 @@ use crate::source::{QueryTable, Source, Surveyed};
 use crate::stores::Stores;
 use crate::table::{Facts, Merged, OpenTable, Partitions, merged};
 
+/// The Parquet format.
 pub(super) struct Parquet;
 
 #[async_trait]
@@ -31,8 +32,8 @@ impl FileFormat for Parquet {
 
 async fn open_parquet(stores: &Stores, mut files: Vec<PinnedFile>, table: &Table, at: &str) -> Result<OpenTable, DataError> {
     if !table.schema.is_empty() {
-        let error = JobError::at(format!("{at}.schema"), "a Parquet table has the types of its files");
-        return Err(error.hint("CAST in prepare").into());
+        let error = JobError::at(format!("{at}.schema"), "`schema` cannot be set for a Parquet table, because its files define the column types");
+        return Err(error.hint("use CAST in `prepare` to change a column's type").into());
     }
     let footers = FooterSummary::read_cached(stores, &files).await?;
     let found: Vec<_> = files.iter().zip(&footers.file_columns).map(|(file, columns)| (file, &columns[..])).collect();
@@ -43,7 +44,8 @@ async fn open_parquet(stores: &Stores, mut files: Vec<PinnedFile>, table: &Table
     let facts = if is_uneven || is_retyped { Facts::Rows { rows } } else { Facts::Parquet(footers) };
     let (mut source, partitions, format) = (Source::Parquet, Partitions::default(), Format::Parquet);
     if is_retyped {
-        // The engine's own reader would take the file's types.
+        // DataFusion's Parquet reader would use the file's own names and types, so the files are converted to Arrow
+        // streams instead.
         source = Source::Rows(Format::Arrow);
         files
             .iter_mut()
@@ -52,11 +54,11 @@ async fn open_parquet(stores: &Stores, mut files: Vec<PinnedFile>, table: &Table
     Ok(OpenTable { format, source, files, columns, units, partitions, is_stated: false, is_uneven, facts, warnings })
 }
 
-/// What is to be said of columns whose names stand twice.
+/// Returns a warning for each column that was renamed because its name is a duplicate.
 fn twins(file: &ParquetFile) -> Vec<String> {
     let given = file.schema().fields().iter().zip(file.names()).enumerate().filter(|(_, (field, name))| field.name() != name);
     let told = given.map(|(at, (field, name))| {
-        format!("column `{}` stands twice: the one in place {} is `{name}` here", field.name(), at + 1)
+        format!("duplicate column name `{}`: the column at position {} was renamed to `{name}`", field.name(), at + 1)
     });
     told.collect()
 }

@@ -1,5 +1,5 @@
-//! The bytes of an input file, both as a stream and by range. Most row formats read the stream. A format whose index is in a
-//! footer reads ranges.
+//! Sequential and random access to the bytes of an input file. Most row formats read a stream. A format whose index is
+//! in a footer reads byte ranges.
 
 use std::io;
 use std::ops::Range;
@@ -16,7 +16,7 @@ use crate::error::DataError;
 use crate::pin::PinnedObject;
 use crate::{pinned, text};
 
-/// The least number of bytes that one request fetches, so that a file of many small batches needs few requests.
+/// The minimum number of bytes that one request fetches, so that a file of many small batches needs few requests.
 const READ_AHEAD: u64 = 1 << 20;
 
 type ByteStream = BoxStream<'static, Result<Bytes, DataError>>;

@@ -1,4 +1,5 @@
-//! Summarizes the columns of one JSON, LIBSVM, Avro or Arrow file, or of a range of it.
+//! Schema inference for one JSON, LIBSVM, Avro or Arrow file, or for a byte range of it. The result is a summary of its
+//! columns that can be merged with those of other files.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;

@@ -1,4 +1,5 @@
-//! What columns the files of a table have together, and how many rows: one pass over all of them.
+//! Schema inference for tables of JSON, LIBSVM, Avro or Arrow files. One pass over all files merges their columns and
+//! counts their rows.
 
 use std::collections::{HashMap, HashSet};
 
@@ -17,17 +18,17 @@ use crate::stores::Stores;
 use crate::text::{MAX_COLUMNS, Wanted};
 use crate::types::{self, ColumnSpec};
 
-/// Name of the type of a column of lists of numbers.
+/// The type name of a column of numeric arrays.
 const VECTORS: &str = "list(float64)";
 
-/// What a pass over all files found.
+/// The inferred schema and row counts of a table.
 pub(crate) struct Survey {
-    /// The files, each with how it is packed.
+    /// The files, with their detected compression and encoding.
     pub(crate) files: Vec<PinnedFile>,
     pub(crate) columns: Vec<ColumnSpec>,
-    /// Rows of each file.
+    /// The number of rows in each file.
     pub(crate) rows: Vec<u64>,
-    /// What deserves attention.
+    /// Warnings for the user.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -38,17 +39,17 @@ struct TableSummary {
     columns: Vec<(ColumnValues, usize)>,
     /// The names of the JSON fields that hold an object in some record.
     objects: HashSet<String>,
-    /// The detected packing of each file.
+    /// The detected compression and encoding of each file.
     packings: Vec<Option<Packing>>,
-    /// The rows of each file.
+    /// The number of rows in each file.
     rows: Vec<u64>,
     warnings: Vec<String>,
 }
 
-/// The summaries of the tables that this process opened last.
+/// A cache of the summaries of the tables that this process opened most recently.
 static SUMMARIES: Kept<TableSummary> = Kept::new();
 
-/// Reads all files once.
+/// Infers the schema of a table and counts its rows. All files are read once, unless their summary is cached.
 pub(crate) async fn survey(
     (format, reader): (Format, &'static dyn RowFormat),
     stores: &Stores,
@@ -63,27 +64,28 @@ pub(crate) async fn survey(
     if reader.is_text() {
         files.iter_mut().zip(&table.packings).for_each(|(file, packing)| file.packing.clone_from(packing));
     }
-    // `"user": null` stands for a missing object where other records have `"user": {"age": 3}`. It makes `user_age` null and
-    // is not a column of its own, unless the job names it or the model that is being scored had it.
+    // `"user": null` represents a missing object where other records have `"user": {"age": 3}`. It makes `user_age`
+    // null and is not a column of its own, unless the job names it or the model that is being scored had it.
     let is_column =
         |column: &ColumnValues| column.has_values || !table.objects.contains(&column.name) || wanted.mentions(&column.name);
     let columns: Vec<&(ColumnValues, usize)> = table.columns.iter().filter(|(column, _)| is_column(column)).collect();
     let (mut warnings, count) = (table.warnings.clone(), files.len());
     for (column, present) in columns.iter().filter(|(column, _)| matches!(column.evidence, TypeEvidence::Declared(_))) {
-        // Types that a job declares are for values whose type the files leave open.
+        // A job may declare a type only where the file format does not define one.
         if wanted.declared(&column.name) {
             let message =
-                format!("column `{}` has the type of its files: leave it out of `schema`, and CAST it in `prepare`", column.name);
+                format!("the type of column `{}` is defined by the files; remove it from `schema` and use CAST in `prepare`", column.name);
             return Err(DataError::input(files.first().map_or("", |file| &file.location), message));
         }
         if *present < count && !reader.omits_zeros() {
-            warnings.push(format!("column `{}` is not in {} of {count} files: it is null there", column.name, count - present));
+            warnings.push(format!("column `{}` is missing from {} of {count} files; it is null in their rows", column.name, count - present));
         }
     }
     let columns = columns.into_iter().map(|(column, _)| choose_type(column, wanted, &mut warnings)).collect();
     Ok(Survey { files, columns, rows: table.rows.clone(), warnings })
 }
 
+/// Reads all files and merges their summaries in file order.
 async fn summarize(format: Format, is_text: bool, stores: &Stores, files: &[PinnedFile]) -> Result<TableSummary, DataError> {
     let mut summaries = TaskRunner::for_contents(stores, files).await.read_files(RowPass(format), files);
     let (mut table, mut positions) = (TableSummary::default(), HashMap::<String, usize>::new());
@@ -110,22 +112,23 @@ async fn summarize(format: Format, is_text: bool, stores: &Stores, files: &[Pinn
         if is_text && table.columns.len() > MAX_COLUMNS {
             let message =
                 format!("with this file the table has {} columns, at most {MAX_COLUMNS} are allowed", table.columns.len());
-            return Err(DataError::input(&file.location, format!("{message}; leave out the fields that are not needed")));
+            return Err(DataError::input(&file.location, format!("{message}; remove the fields that are not needed")));
         }
         table.objects.extend(summary.objects);
         table.packings.push(summary.packing.to_packing());
         table.rows.push(summary.rows);
         if let (1, Some(field)) = (summary.rows, summary.nested_field) {
-            table.warnings.push(format!("the file holds one record, and its field `{field}` a list of records; if that is the table, write it alone: jq '.{field}' {}", file.path));
+            table.warnings.push(format!("the file has a single record, whose field `{field}` is an array of records; if that array is the table, extract it with: jq '.{field}' {}", file.path));
         }
     }
     Ok(table)
 }
 
+/// Returns the common type of a column that has different types in two files, or an error if there is none.
 fn joined(known: &str, kind: &str, column: &str, file: &PinnedFile) -> Result<String, DataError> {
     crate::table::common(known, kind).ok_or_else(|| {
         let message =
-            format!("column `{column}` is {kind}, but {known} in another file; make a table of each, and CAST it in `prepare`");
+            format!("column `{column}` has type {kind}, but type {known} in another file; read the files as separate tables and use CAST in `prepare`");
         DataError::input(&file.location, message)
     })
 }
@@ -139,12 +142,13 @@ fn choose_type(column: &ColumnValues, wanted: &Wanted, warnings: &mut Vec<String
         TypeEvidence::Inferred(values) => {
             let found = wanted.data_type(name, &values.guess, &options());
             let is_time = matches!(found, DataType::Date32 | DataType::Timestamp(_, _));
-            // `"12345"` is what the writer calls a text, while a date has no other way to be written.
+            // A quoted number such as `"12345"` stays a string. Dates are still inferred, because JSON can only write
+            // them as strings.
             let kind = if !values.has_bare && !is_time && !declared { DataType::Utf8 } else { found };
             if kind == DataType::Utf8 && !declared && values.has_bare {
                 warnings.extend(values.guess.odd().map(|(percent, shown)| {
-                    let remedy = format!("NULLIF(\"{name}\", '{shown}') in the query makes it null");
-                    format!("column `{name}` is text, though {percent} % of its values are numbers: `{shown}` is none; {remedy}")
+                    let remedy = format!("use NULLIF(\"{name}\", '{shown}') in the query to make it null");
+                    format!("column `{name}` is read as text because `{shown}` is not a number, although {percent}% of its values are numbers; {remedy}")
                 }));
             }
             types::name(&kind)

@@ -16,7 +16,7 @@ use super::external;
 use crate::pin::PinnedObject;
 use crate::stores::metadata_cache::{ContentKey, EncodedFooter};
 
-/// Bytes read from the end of a file in the hope that the whole footer is among them.
+/// The number of bytes read from the end of a file in the first request, which usually includes the whole footer.
 const FOOTER_GUESS: u64 = 64 << 10;
 
 /// Serves the decoder from bytes that are already in memory where it can, and records the ranges that it asks for.

@@ -1,4 +1,5 @@
-//! The task that reads the footers of some Parquet files and reduces each to the facts that planning needs exactly.
+//! The schema inference task that reads the footers of some Parquet files and returns the exact statistics that
+//! planning needs.
 
 use async_trait::async_trait;
 use futures::StreamExt;

@@ -27,7 +27,7 @@ const SAMPLE_BYTES: usize = 16 << 20;
 /// The size of the sample when workers read the footers.
 const DISTRIBUTED_SAMPLE_FILES: usize = 32;
 
-/// The most footers that are held as examples of their schemas.
+/// The maximum number of footers that are held as examples of their schemas.
 const MAX_SCHEMA_EXAMPLES: usize = 32;
 
 /// A callback that gets each file and a footer with the file's schema.

@@ -1,4 +1,5 @@
-//! Columns of a table whose Parquet files may differ: by name, in types that hold the values of all.
+//! Schema merging for Parquet tables whose files differ. Columns are matched by name, and their types are widened to
+//! hold the values of all files.
 
 use std::collections::HashMap;
 
@@ -8,20 +9,20 @@ use crate::error::DataError;
 use crate::pin::PinnedFile;
 use crate::types::{self, ColumnSpec};
 
-/// Name of the type of a column without any value.
+/// The type name of a column that has only nulls.
 const NOTHING: &str = "null";
 
-/// The columns of all files together.
+/// The union of the columns of all files.
 #[derive(Debug, Default)]
 pub(crate) struct Merged {
     pub(crate) columns: Vec<ColumnSpec>,
-    /// Whether some file has others, or in another order or type.
+    /// Whether any file differs from the merged schema in its columns, their order or their types.
     pub(crate) is_uneven: bool,
-    /// What deserves attention.
+    /// Warnings for the user.
     pub(crate) warnings: Vec<String>,
 }
 
-/// Merges the columns of files, the first file's first.
+/// Merges the schemas of files. Columns are ordered by their first occurrence.
 pub(crate) fn merged(files: &[(&PinnedFile, &[ColumnSpec])]) -> Result<Merged, DataError> {
     let Some(((first, columns), rest)) = files.split_first() else { return Ok(Merged::default()) };
     let mut columns = columns.to_vec();
@@ -39,10 +40,10 @@ pub(crate) fn merged(files: &[(&PinnedFile, &[ColumnSpec])]) -> Result<Merged, D
             let known = &mut columns[*at];
             known.kind = common(&known.kind, &column.kind).ok_or_else(|| {
                 let message = format!(
-                    "column `{}` is {}, but {} in {} or another file",
+                    "column `{}` has type {}, but type {} in {} or another file",
                     column.name, column.kind, known.kind, first.location
                 );
-                DataError::input(&file.location, format!("{message}; make a table of each, and CAST it in `prepare`"))
+                DataError::input(&file.location, format!("{message}; read the files as separate tables and use CAST in `prepare`"))
             })?;
         }
     }
@@ -51,15 +52,15 @@ pub(crate) fn merged(files: &[(&PinnedFile, &[ColumnSpec])]) -> Result<Merged, D
     let warnings =
         columns.iter().filter(|_| is_uneven).map(|column| (column, lacking(&column))).filter(|(_, lacking)| *lacking > 0);
     let warnings = warnings.map(|(column, lacking)| {
-        format!("column `{}` is not in {lacking} of {} files: it is null there", column.name, files.len())
+        format!("column `{}` is missing from {lacking} of {} files; it is null in their rows", column.name, files.len())
     });
     let warnings = warnings.collect();
-    // Nobody knows what a column without values would hold.
+    // A column of the null type has no values to infer a type from, so it becomes a string column.
     columns.iter_mut().filter(|column| column.kind == NOTHING).for_each(|column| column.kind = types::name(&DataType::Utf8));
     Ok(Merged { columns, is_uneven, warnings })
 }
 
-/// The narrowest type that holds the values of both.
+/// Returns a type that holds the values of both types, or `None` if they are incompatible.
 pub(crate) fn common(a: &str, b: &str) -> Option<String> {
     if a == b || b == NOTHING {
         return Some(a.to_owned());
@@ -71,6 +72,7 @@ pub(crate) fn common(a: &str, b: &str) -> Option<String> {
         return None;
     }
     let (a, b) = (types::parse(a)?, types::parse(b)?);
+    // Different names for the same Arrow type: one of them is an unannotated string.
     if a == b {
         return Some(types::UNMARKED.to_owned());
     }

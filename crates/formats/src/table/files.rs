@@ -1,4 +1,4 @@
-//! Which files a table means: a file, a folder or a glob, and what lies beside them.
+//! File discovery: expands a table's path (a file, a directory or a glob) to a list of files, and detects their format.
 
 mod unsupported;
 
@@ -16,25 +16,25 @@ use unsupported::find_unsupported;
 pub struct Listed {
     /// The format of the files.
     pub format: Format,
-    /// The file or folder.
+    /// The canonical location of the file, or of the directory that contains the files.
     pub root: String,
-    /// (canonical location, path below the root), in byte order of the path.
+    /// The canonical location of each file and its path relative to the root, in byte order of that path.
     pub files: Vec<(String, String)>,
     /// The metadata that an object store listed with the files.
     pub objects: ListedObjects,
-    /// What is said of files beside them that are none of the table's.
+    /// A warning about other files in the directory that are ignored, or about a glob that bypasses a table's log.
     pub left_out: Option<String>,
 }
 
-/// Whether a table that is not read could be, as far as its path says.
+/// Checks that a table's path is allowed, without opening the table.
 ///
 /// # Errors
-/// The path leads where nothing may be read.
+/// The path is outside the allowed locations.
 pub async fn is_allowed(stores: &Stores, table: &Table) -> Result<(), DataError> {
     resolve(stores, table, &format!("tables.{}", table.name)).await.map(drop)
 }
 
-/// The base of a table's path, its glob, and where the base lies.
+/// Splits a table's path into its base and its glob pattern, and also returns the canonical location of the base.
 async fn resolve<'t>(stores: &Stores, table: &'t Table, at: &str) -> Result<(&'t str, Option<&'t str>, String), DataError> {
     if table.path.split('/').any(|segment| segment == "..") {
         return Err(refused(DataError::denied(&table.path, "`..` is not allowed"), at));
@@ -44,7 +44,7 @@ async fn resolve<'t>(stores: &Stores, table: &'t Table, at: &str) -> Result<(&'t
     Ok((base, pattern, stores::locate(base, &root)))
 }
 
-/// A refusal as an error of the job.
+/// Converts a denied location to a job error at `job_path`. Other errors are unchanged.
 fn refused(error: DataError, at: &str) -> DataError {
     match error {
         DataError::Denied { location, reason, remedy } => {
@@ -58,21 +58,22 @@ fn refused(error: DataError, at: &str) -> DataError {
     }
 }
 
-/// Resolves the path of a table: a file, a folder or a glob.
+/// Lists the files of a table whose path is a file, a directory or a glob.
 pub async fn find(stores: &Stores, table: &Table, at: &str) -> Result<Listed, DataError> {
     let refused = |e: DataError| refused(e, at);
     let (base, pattern, root) = resolve(stores, table, at).await?;
     let matcher = match pattern {
         None => None,
-        Some(p) => Some(glob::Pattern::new(p).map_err(|e| JobError::at(at, format!("`{p}` is not a glob: {e}")))?),
+        Some(p) => Some(glob::Pattern::new(p).map_err(|e| JobError::at(at, format!("invalid glob pattern `{p}`: {e}")))?),
     };
     let FolderListing { files: listed, leaving, objects } = match stores.list_with_leaving(&root).await {
-        // One file may be readable where nothing may be listed, or nothing can be.
+        // A single object may be readable even if listing is forbidden, or unsupported as on a web server.
         Err(_) if stores::is_remote(&root) && matcher.is_none() && stores.size(&root).await.is_ok_and(|size| size.is_some()) => {
             FolderListing::default()
         }
         listed => listed.map_err(refused)?,
     };
+    // The path is a single file.
     if listed.is_empty() && matcher.is_none() && stores.size(&root).await.map_err(refused)?.is_some() {
         let name = given_name(base, &root);
         let format = format_of(&[&name], table, at)?;
@@ -83,18 +84,19 @@ pub async fn find(stores: &Stores, table: &Table, at: &str) -> Result<Listed, Da
         && let Some(lake) = lake
     {
         let Lake::Delta = lake else {
-            let error = JobError::at(at, format!("{} is a table of {lake:?}, which is not supported yet", table.path));
+            let error = JobError::at(at, format!("{} is an Apache {lake:?} table, which is not supported yet", table.path));
             return Err(error
-                .hint("its log says which of the files count: write its rows out as plain Parquet files, and name their folder")
+                .hint("only its metadata records which files are current; export the table as plain Parquet files and use their directory")
                 .into());
         };
         return Ok(Listed { format: Format::Delta, root, files: Vec::new(), objects, left_out: None });
     }
     if table.format == Some(Format::Delta) {
-        return Err(JobError::at(at, format!("{} is no folder with a `_delta_log`", table.path)).into());
+        return Err(JobError::at(at, format!("{} is not a Delta table: it has no `_delta_log` directory", table.path)).into());
     }
     let below = |location: &str| Some(location.strip_prefix(root.as_str())?.trim_start_matches('/').to_owned());
     let asked = |path: &str| wanted(path, matcher.as_ref(), table.format, table.rules);
+    // A symlink to a location that is not allowed is an error only if the table could include it.
     let matters = |(link, is_folder): &&(String, bool)| {
         below(link).is_some_and(|path| if *is_folder { may_hold(&path, pattern) } else { asked(&path) })
     };
@@ -103,7 +105,8 @@ pub async fn find(stores: &Stores, table: &Table, at: &str) -> Result<Listed, Da
     }
     let (files, mut others): (Vec<_>, Vec<_>) =
         listed.into_iter().filter_map(|l| below(&l).map(|p| (l, p))).partition(|(_, path)| asked(path));
-    // Beside tables stand notes about them, such as a `schema.json`.
+    // If a directory has Parquet or CSV files, ignore files of other formats, which are often metadata such as
+    // `schema.json`.
     let is_usual = |path: &str| matches!(ending(path, table.rules), Some(Format::Parquet | Format::Csv));
     let any_usual = matcher.is_none() && table.format.is_none() && files.iter().any(|(_, path)| is_usual(path));
     let (mut files, beside): (Vec<_>, Vec<_>) = files.into_iter().partition(|(_, path)| !any_usual || is_usual(path));
@@ -114,8 +117,8 @@ pub async fn find(stores: &Stores, table: &Table, at: &str) -> Result<Listed, Da
         if let Some(error) = find_unsupported(visible, at).filter(|_| matcher.is_none()) {
             return Err(error.into());
         }
-        let hint = "a table is a .parquet, .csv, .json, .arrow or .avro file, a folder of such files, or a glob";
-        return Err(JobError::at(at, format!("nothing found at {}", table.path)).hint(hint).into());
+        let hint = "the path of a table must be a .parquet, .csv, .json, .arrow or .avro file, a directory of such files, or a glob";
+        return Err(JobError::at(at, format!("no data files found at {}", table.path)).hint(hint).into());
     }
     let names: Vec<_> = files.iter().map(|(_, path)| path.as_str()).collect();
     let format = format_of(&names, table, at)?;
@@ -124,7 +127,7 @@ pub async fn find(stores: &Stores, table: &Table, at: &str) -> Result<Listed, Da
     Ok(Listed { format, root, files, objects, left_out })
 }
 
-/// Tables whose folders also hold files that do not count any more.
+/// Table formats whose directories also hold files that are no longer part of the table.
 #[derive(Debug, Clone, Copy)]
 enum Lake {
     Delta,
@@ -132,11 +135,11 @@ enum Lake {
     Hudi,
 }
 
-/// What kind of lake a folder is, by what lies in it.
+/// Detects the table format of a directory from its metadata files.
 async fn lake(stores: &Stores, files: &[String], root: &str) -> Option<Lake> {
     let below = |file: &String| file.strip_prefix(root).map(|path| path.trim_start_matches('/').to_owned());
     let has = |fits: fn(&str) -> bool| files.iter().filter_map(below).any(|path| fits(&path));
-    // Names that begin with a point are not listed everywhere.
+    // Some stores do not list names that begin with a dot, so Hudi's file is requested directly.
     let hudi = format!("{}/.hoodie/hoodie.properties", root.trim_end_matches('/'));
     if has(|path| path.starts_with("_delta_log/")) {
         Some(Lake::Delta)
@@ -149,16 +152,17 @@ async fn lake(stores: &Stores, files: &[String], root: &str) -> Option<Lake> {
     }
 }
 
-/// What is said of a glob in the folder of a lake.
+/// Returns the warning for a glob that reads the files of a lakehouse table directly.
 fn past_log(lake: Lake) -> String {
     let remedy = match lake {
-        Lake::Delta => "name the folder itself",
-        Lake::Iceberg | Lake::Hudi => "write its rows out as plain Parquet files",
+        Lake::Delta => "use the table's directory as the path instead",
+        Lake::Iceberg | Lake::Hudi => "export the table as plain Parquet files",
     };
-    format!("the glob reads files of a table of {lake:?} without its log, so deleted and replaced rows count, too; {remedy}")
+    format!("the glob reads the files of this {lake:?} table without its log, so deleted and overwritten rows are included; {remedy}")
 }
 
-/// Names that tools give to what is no data. A folder `_name=value` is a partition, as Spark has it.
+/// Returns whether a path has a hidden segment, which begins with `.` or `_`. As in Spark, a directory `_name=value` is
+/// a partition and is not hidden.
 fn is_hidden(path: &str, rules: Rules) -> bool {
     path.rsplit('/').enumerate().any(|(above, name)| {
         let is_partition = above > 0 && name.contains('=') && rules.finds_out();
@@ -166,7 +170,7 @@ fn is_hidden(path: &str, rules: Rules) -> bool {
     })
 }
 
-/// Files that are named in a message.
+/// The maximum number of files that a warning lists.
 const NAMED: usize = 5;
 
 fn left_out(others: &[&str]) -> String {
@@ -174,24 +178,24 @@ fn left_out(others: &[&str]) -> String {
     let more = others.len().saturating_sub(NAMED);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     format!(
-        "not read, since their endings are others than the table's: {named}{more}; `format` of the table, or a glob, takes them in"
+        "ignored files whose extension does not match the table's format: {named}{more}; set the table's `format` or use a glob to include them"
     )
 }
 
-/// True where a table means the file at this path below its root.
+/// Returns whether the file at this path, relative to the root, belongs to the table.
 fn wanted(path: &str, matcher: Option<&glob::Pattern>, format: Option<Format>, rules: Rules) -> bool {
     let options = glob::MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: true };
     let asked = match (matcher, ending(path, rules)) {
         (Some(matcher), _) => matcher.matches_with(path, options),
         (None, Some(_)) if rules.finds_out() && is_about(path) => false,
         (None, Some(own)) => format.is_none_or(|format| format == own),
-        // Hive and others name the parts of a table without an ending.
+        // Hive and other tools write part files without an extension.
         (None, None) => format.is_some() && rules.finds_out() && !file_name(path).contains('.'),
     };
     asked && !is_hidden(path, rules)
 }
 
-/// Text that tells of the files beside it.
+/// Returns whether a file is documentation, such as `README.txt` or `LICENSE.txt`.
 fn is_about(path: &str) -> bool {
     let name = file_name(path).to_ascii_lowercase();
     ["readme", "license", "licence", "copying", "notice", "changelog"]
@@ -203,7 +207,7 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// True where files below this folder may match; without a pattern they may.
+/// Returns whether files under this directory can match the pattern. Without a pattern, they always can.
 fn may_hold(folder: &str, pattern: Option<&str>) -> bool {
     let mut folders = folder.split('/');
     for wild in pattern.unwrap_or("**").split('/') {
@@ -216,7 +220,7 @@ fn may_hold(folder: &str, pattern: Option<&str>) -> bool {
     false
 }
 
-/// Name of a table's single file as the job gives it: a symlink keeps its own.
+/// Returns the file name of a single-file table as the job gives it, so that a symlink keeps its own name.
 fn given_name(base: &str, root: &str) -> String {
     let last = |path: &str| path.trim_end_matches('/').rsplit('/').next().unwrap_or(path).to_owned();
     match base.strip_prefix("file://") {
@@ -228,7 +232,8 @@ fn given_name(base: &str, root: &str) -> String {
     }
 }
 
-/// Splits a path before the first segment with a wildcard that nothing is named by as it stands.
+/// Splits a path before the first segment that has a wildcard and is not the literal name of an existing file or
+/// directory.
 async fn split_at_glob<'a>(stores: &Stores, path: &'a str) -> (&'a str, Option<&'a str>) {
     let mut from = 0;
     loop {
@@ -243,13 +248,14 @@ async fn split_at_glob<'a>(stores: &Stores, path: &'a str) -> (&'a str, Option<&
     }
 }
 
-/// What cannot be looked at is as good as absent: the path is then judged as a glob.
+/// Returns whether a file or a non-empty directory exists. An error counts as absent, so the path is then treated as a
+/// glob.
 async fn exists(stores: &Stores, location: &str) -> bool {
     let is_file = stores.size(location).await.is_ok_and(|size| size.is_some());
     is_file || stores.list_with_leaving(location).await.is_ok_and(|found| !found.files.is_empty() || !found.leaving.is_empty())
 }
 
-/// The part of a path before the first segment with a wildcard from byte `from` on, and the rest.
+/// Splits a path before the first segment that has a wildcard at or after byte `from`.
 fn split_glob(path: &str, from: usize) -> (&str, Option<&str>) {
     match path[from..].find(['*', '?', '[']) {
         None => (path, None),
@@ -260,7 +266,7 @@ fn split_glob(path: &str, from: usize) -> (&str, Option<&str>) {
     }
 }
 
-/// The format of a file by its ending. The first rules know fewer of them.
+/// Returns the format that a file's extension indicates. The parsing rules of version 0.1 recognize fewer extensions.
 fn ending(path: &str, rules: Rules) -> Option<Format> {
     let name = file_name(path);
     let known =
@@ -278,11 +284,11 @@ fn format_of(names: &[&str], table: &Table, at: &str) -> Result<Format, JobError
     let found: BTreeSet<_> = names.iter().map(|name| ending(name, table.rules)).collect();
     let message = match found.into_iter().collect::<Vec<_>>()[..] {
         [Some(format)] => return Ok(format),
-        [None] => "the format cannot be told from the file's ending",
-        _ => "the path means files of several formats",
+        [None] => "cannot infer the format from the file extension",
+        _ => "the path matches files of several formats",
     };
     let words: Vec<String> = Format::all().map(|format| format!("`{}`", format.name())).collect();
-    Err(JobError::at(at, message).hint(format!("say `format:` {}", words.join(", "))))
+    Err(JobError::at(at, message).hint(format!("set `format:` to one of {}", words.join(", "))))
 }
 
 #[cfg(test)]

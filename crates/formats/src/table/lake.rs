@@ -19,8 +19,8 @@ use crate::types::ColumnSpec;
 /// Reads the log of the latest version of the table in a folder.
 pub async fn read_log(stores: &Stores, folder: &str, table: &Table, at: &str) -> Result<delta::Log, DataError> {
     if !table.schema.is_empty() {
-        let error = JobError::at(format!("{at}.schema"), "a Delta table has the types of its log");
-        return Err(error.hint("CAST in prepare").into());
+        let error = JobError::at(format!("{at}.schema"), "`schema` cannot be set for a Delta table, because its log defines the column types");
+        return Err(error.hint("use CAST in `prepare` to change a column's type").into());
     }
     delta::log(stores, folder).await
 }
@@ -40,7 +40,7 @@ pub async fn open(stores: &Stores, folder: &str, listed: &ListedObjects, log: de
     let (units, partitions) = (footers.units.clone(), partition_values(&log.partitions, &log.files));
     let mut columns: Vec<ColumnSpec> = log.columns.into_iter().map(|column| column.spec).collect();
 
-    // If every file has exactly the table's columns, the files can be read without the query engine.
+    // If every file has exactly the table's columns, the files can be read without DataFusion.
     let is_plain = source == Source::Parquet
         && partitions.is_empty()
         && !files.is_empty()

@@ -1,4 +1,5 @@
-//! Columns that stand in paths: `region=north/year=2026/part-0.parquet`, as Hive, Spark and pandas leave them.
+//! Hive-style partitioning: columns whose values are in directory names, such as
+//! `region=north/year=2026/part-0.parquet`. Hive, Spark and pandas write this layout.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,17 +12,18 @@ use sheaf_job::{JobError, Table};
 use crate::hive_paths::folders;
 use crate::types::{self, ColumnSpec};
 
-/// Columns of a table that its files do not hold, and their values in each file.
+/// The partition columns of a table, and their values for each file.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Partitions {
-    /// The columns, the outermost folder's first.
+    /// The columns, starting with that of the outermost directory.
     pub columns: Vec<ColumnSpec>,
-    /// A value each, by file.
+    /// For each file, one value per column.
     pub values: Vec<Vec<ScalarValue>>,
 }
 
 impl Partitions {
-    /// The values of some columns in paths below the table's root: null where a path has no such folder, as pyarrow has it.
+    /// Parses the values of the given columns from paths relative to the table's root. As in pyarrow, a value is null
+    /// if the path has no directory for the column.
     pub fn of<'p>(paths: impl Iterator<Item = &'p str>, columns: Vec<ColumnSpec>) -> Self {
         let mut out = Self { columns, values: Vec::new() };
         let fields = out.fields();
@@ -31,21 +33,21 @@ impl Partitions {
         out
     }
 
-    /// The values, a row for each file.
+    /// Returns the values as a batch with one row per file.
     pub fn batch(&self) -> Result<RecordBatch, DataFusionError> {
         let column = |at: usize| ScalarValue::iter_to_array(self.values.iter().map(|values| values[at].clone()));
         let columns = (0..self.columns.len()).map(column).collect::<Result<Vec<_>, _>>()?;
         Ok(RecordBatch::try_new(Arc::new(Schema::new(self.fields())), columns)?)
     }
 
-    /// Columns that are said beside the files, with a text for each file; null is absent.
+    /// Builds the partitions from a string for each column and file, as a Delta log records them. `None` is null.
     pub fn stated(columns: Vec<(ColumnSpec, Vec<Option<String>>)>) -> Self {
         let mut out = Self { columns: Vec::new(), values: Vec::new() };
         for (column, texts) in columns {
             let kind = types::parse(&column.kind).unwrap_or(DataType::Utf8);
             out.values.resize(texts.len(), Vec::new());
             for (values, text) in out.values.iter_mut().zip(texts) {
-                // An empty text is null, as the protocol has it.
+                // The Delta protocol treats an empty string as null.
                 values.push(value(text.as_deref().filter(|text| !text.is_empty()), &kind));
             }
             out.columns.push(column);
@@ -53,7 +55,7 @@ impl Partitions {
         out
     }
 
-    /// The texts that [`Partitions::stated`] makes these of, by file.
+    /// Returns the values of each file as the strings that [`TablePartitions::from_strings`] parses.
     pub(crate) fn texts(&self) -> Vec<Vec<Option<String>>> {
         let text = |value: &ScalarValue| match value.cast_to(&DataType::Utf8) {
             Ok(ScalarValue::Utf8(text)) => text,
@@ -62,23 +64,25 @@ impl Partitions {
         self.values.iter().map(|values| values.iter().map(text).collect()).collect()
     }
 
-    /// Whether paths say nothing.
+    /// Returns whether the table has no partition columns.
     pub fn is_empty(&self) -> bool {
         self.columns.is_empty()
     }
 
-    /// The columns as Arrow has them.
+    /// Returns the columns as Arrow fields.
     pub fn fields(&self) -> Vec<FieldRef> {
         let field = |column: &ColumnSpec| Field::new(&column.name, types::parse(&column.kind).unwrap_or(DataType::Utf8), true);
         self.columns.iter().map(field).map(Arc::new).collect()
     }
 }
 
-/// What deserves attention, by column.
+/// Warnings by column name.
 type Warnings = BTreeMap<String, String>;
 
-/// The columns of all paths, united by name. Each has the type that the job declares, else that of a model's training where all
-/// values can be read so, else that of its values.
+/// Infers the partition columns of all paths, matched by name.
+///
+/// A column has the type that the job declares. Otherwise it has the type from the model's training if all values can
+/// be parsed as that, or else the type that is inferred from its values.
 pub fn columns(paths: &[&str], table: &Table, at: &str) -> Result<(Vec<ColumnSpec>, Warnings), JobError> {
     let told: Vec<_> = paths.iter().copied().map(folders).collect();
     let (mut columns, mut warnings) = (Vec::<ColumnSpec>::new(), Warnings::new());
@@ -92,15 +96,15 @@ pub fn columns(paths: &[&str], table: &Table, at: &str) -> Result<(Vec<ColumnSpe
         if let Some(to) = &declared
             && let Some(text) = misfit(&texts, to)
         {
-            let message = format!("the folder `{name}={text}` is not of the type {}", types::name(to));
-            return Err(JobError::at(format!("{at}.schema.{name}"), message).hint("declare utf8, or rename the folder"));
+            let message = format!("the value of the partition directory `{name}={text}` cannot be parsed as {}", types::name(to));
+            return Err(JobError::at(format!("{at}.schema.{name}"), message).hint("declare the column as utf8, or rename the directory"));
         }
         let given = declared.or_else(|| known.filter(|to| misfit(&texts, to).is_none()));
         let (to, mut warning) = given.map_or_else(|| infer_type(name, &texts), |to| (to, None));
         columns.push(ColumnSpec { name: name.to_owned(), kind: types::name(&to) });
         let lacking = told.iter().filter(|own| own.iter().all(|(other, _)| *other != name)).count();
         if lacking > 0 {
-            let nulls = format!("{lacking} of {} files lie in no folder `{name}=…`: the column is null there", paths.len());
+            let nulls = format!("{lacking} of {} files are not in a partition directory `{name}=…`; the column is null in their rows", paths.len());
             warning = Some(warning.map_or_else(|| nulls.clone(), |first| format!("{nulls}; {first}")));
         }
         warnings.extend(warning.map(|warning| (name.to_owned(), warning)));
@@ -108,7 +112,8 @@ pub fn columns(paths: &[&str], table: &Table, at: &str) -> Result<(Vec<ColumnSpe
     Ok((columns, warnings))
 }
 
-/// A table as its files see it: they need not hold what is declared of paths, and read it so if they do.
+/// Returns the table definition for opening the files. Declared types of partition columns become hints, because the
+/// files need not contain those columns.
 pub fn of_files(table: &Table, in_paths: &[ColumnSpec]) -> Table {
     let mut table = table.clone();
     for column in in_paths {
@@ -117,18 +122,18 @@ pub fn of_files(table: &Table, in_paths: &[ColumnSpec]) -> Table {
     table
 }
 
-/// The first text that is no value of a type.
+/// Returns the first string that cannot be parsed as the given type.
 fn misfit<'t>(texts: &[Option<&'t str>], to: &DataType) -> Option<&'t str> {
     texts.iter().flatten().copied().find(|text| ScalarValue::from(*text).cast_to(to).is_err())
 }
 
-/// The value of the outermost folder of a name.
+/// Returns the value of the outermost partition directory for a column.
 fn text_of<'f>(folders: &'f [(&str, Option<String>)], name: &str) -> Option<&'f str> {
     folders.iter().find(|(own, _)| *own == name)?.1.as_deref()
 }
 
-/// Infers the type of a partition column. It is text where two folder names would become the same number. The warning says
-/// so, or that a value that looks like a code loses its leading zeros.
+/// Infers the type of a partition column. It is a string if two directory names would become the same number. A warning
+/// reports that case, or a code-like value that loses its leading zeros.
 fn infer_type(name: &str, texts: &[Option<&str>]) -> (DataType, Option<String>) {
     /// Months, days and days of the year are padded to fewer digits than this; postal codes and account numbers have more.
     const CODE_DIGITS: usize = 4;
@@ -141,7 +146,7 @@ fn infer_type(name: &str, texts: &[Option<&str>]) -> (DataType, Option<String>) 
         let first = *spellings.entry(text.parse::<i64>().ok()).or_insert(text);
         if first != text {
             let warning = format!(
-                "column `{name}` is text, because the folders `{name}={first}` and `{name}={text}` would be the same number; \
+                "column `{name}` is read as text because the directories `{name}={first}` and `{name}={text}` would be the same number; \
                  to merge them, declare `schema: {{{name}: int64}}` for the table"
             );
             return (DataType::Utf8, Some(warning));
@@ -150,14 +155,15 @@ fn infer_type(name: &str, texts: &[Option<&str>]) -> (DataType, Option<String>) 
     let code = texts.iter().flatten().find(|text| text.len() >= CODE_DIGITS && text.starts_with('0'));
     let warning = code.map(|text| {
         format!(
-            "the folder `{name}={text}` is read as a number, without its leading zeros; to keep them, declare \
+            "the directory `{name}={text}` is read as a number, without its leading zeros; to keep them, declare \
              `schema: {{{name}: utf8}}` for the table"
         )
     });
     (inferred, warning)
 }
 
-/// Whole numbers and dates where all are, else text: as Spark has it, `month=01` is a number.
+/// Returns `Int64` or `Date32` if all values parse as that, and otherwise `Utf8`. As in Spark, `month=01` is an
+/// integer.
 fn kind(texts: &[Option<&str>]) -> DataType {
     let all = |fits: fn(&str) -> bool| texts.iter().flatten().next().is_some() && texts.iter().flatten().all(|text| fits(text));
     if all(|text| text.parse::<i64>().is_ok() && !text.starts_with('+')) {
@@ -171,7 +177,7 @@ fn kind(texts: &[Option<&str>]) -> DataType {
 
 fn value(text: Option<&str>, kind: &DataType) -> ScalarValue {
     let text = ScalarValue::Utf8(text.map(str::to_owned));
-    // Every text was seen to fit.
+    // The type was chosen so that every value can be parsed.
     text.cast_to(kind).unwrap_or(text)
 }
 

@@ -5,38 +5,38 @@ use std::sync::Arc;
 use crate::parquet_file::FooterSummary;
 use crate::text::Scan;
 
-/// What was seen of a table's files when they were opened. Footers are looked into only by those who ask: a job over
-/// thousands of files and columns need not pay for what it does not use.
+/// The metadata that was collected when a table's files were opened. DataFusion statistics are derived from it on
+/// demand, because that is expensive for thousands of files and columns.
 #[derive(Debug, Clone)]
 pub enum Facts {
     /// The summary of the footers of all files.
     Parquet(Arc<FooterSummary>),
-    /// Files of which nothing is known by column: their format does not tell, or their columns differ.
+    /// There are no column statistics, because the format has none or the files have different columns.
     Rows {
-        /// Rows of all files.
+        /// The total number of rows.
         rows: u64,
     },
-    /// A pass over all delimited files.
+    /// The result of a pass over all CSV files.
     Text {
-        /// Rows of all files.
+        /// The total number of rows.
         rows: u64,
-        /// Nulls of each column.
+        /// The number of nulls in each column.
         nulls: Vec<u64>,
-        /// True where files may be read from any line on.
+        /// Whether a reader can start at any line of a file.
         splittable: bool,
     },
 }
 
 impl Facts {
-    /// From a pass over all delimited files of a table.
+    /// Returns the statistics from a pass over all CSV files of a table.
     pub(crate) fn of_text(scan: &Scan) -> Self {
         let rows = scan.rows.iter().fold(0u64, |rows, more| rows.saturating_add(*more));
-        // Nobody knows where a line of a packed file begins.
+        // A file that is decompressed, transcoded or rewritten cannot be read from a byte offset.
         let packed = scan.files.iter().any(|file| file.packing.is_some());
         Self::Text { rows, nulls: scan.nulls.clone(), splittable: !scan.multiline && !packed }
     }
 
-    /// Nulls of each column, where all files tell.
+    /// Returns the number of nulls in each column, where it is known for all files.
     pub fn nulls(&self, columns: usize) -> Vec<Option<u64>> {
         match self {
             Self::Parquet(footers) => (0..columns).map(|i| footers.columns.get(i)?.nulls).collect(),

@@ -1,5 +1,7 @@
-//! A pass over text whose records can be told apart without reading their fields: blocks of it are read side by side. What they
-//! have in common does not depend on where one ends and the next begins.
+//! Parallel CSV type inference: splits a file into blocks at record boundaries, and summarizes the blocks in parallel.
+//!
+//! Boundaries are found by tracking quotes, without parsing the fields. The merged summary does not depend on where the
+//! blocks are split.
 
 use std::ops::Range;
 
@@ -19,26 +21,26 @@ use crate::pin::PinnedFile;
 use crate::schema_tasks::read_tail;
 use crate::stores::Stores;
 
-/// Bytes of a block at least, but for the last one.
+/// The minimum size of a block in bytes, except for the last one.
 const BLOCK: usize = 2 << 20;
 
-/// Bytes without the end of a record from which on lines are taken to be none.
+/// The number of bytes without a record boundary after which the file is left to the sequential reader.
 const LONGEST: usize = 16 << 20;
 
-/// What records have in common.
+/// A mergeable summary of CSV records: counts, and the type inference state of each column.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Common {
     pub(super) rows: u64,
-    /// By column.
+    /// The type inference state of each column.
     pub(super) guesses: Vec<Guess>,
     pub(super) nulls: Vec<u64>,
-    /// True where some value holds a line break.
+    /// Whether any value contains a line break.
     pub(super) multiline: bool,
-    /// Rows without a value.
+    /// The number of rows in which every field is empty.
     pub(super) empty: u64,
 }
 
-/// Rows of a batch that hold nothing but separators.
+/// Counts the rows of a batch in which every field is empty.
 pub(super) fn empty_rows(batch: &RecordBatch) -> u64 {
     let columns = batch.columns();
     if columns.iter().any(|column| column.null_count() == 0) {
@@ -64,7 +66,7 @@ impl Common {
         }
     }
 
-    /// Takes in what comes behind.
+    /// Appends the summary of the records that follow.
     pub(super) fn merge(&mut self, next: Self) {
         self.rows += next.rows;
         self.multiline |= next.multiline;
@@ -74,8 +76,8 @@ impl Common {
     }
 }
 
-/// What all records of a file have in common; nothing where quotes stand as they should not, or something is wrong with a record:
-/// who reads the file from its beginning to its end knows where.
+/// Summarizes all records of a file. Returns `None` if the quoting is irregular or a record is invalid; the caller then
+/// reads the file sequentially, which reports the position of an error.
 pub(super) async fn survey(
     stores: &Stores,
     file: &PinnedFile,
@@ -88,8 +90,8 @@ pub(super) async fn survey(
     Ok(read_blocks(span, file, options, names, threads).await?.map(|(common, _)| common))
 }
 
-/// Reads the records that end within a range of a plain file, and returns their bytes and their summary. The range must begin
-/// and end where the reads of [`survey`] do, so that both decode the same blocks.
+/// Reads the records that end within a range of a plain file, and returns their byte range and their summary. The range
+/// must begin and end where the reads of [`summarize_file`] do, so that both decode the same blocks.
 pub(super) async fn survey_range(
     stores: &Stores,
     file: &PinnedFile,
@@ -133,14 +135,14 @@ async fn read_blocks(
     let mut pieces = ahead(text, threads, is_first);
     let mut quotes = Quotes::new(options);
     let mut common = Common::of_nothing(names.len());
-    // Pieces behind the last record that ended, and their bytes.
+    // The chunks that are not part of a block yet, and their total size.
     let (mut rest, mut size) = (Vec::new(), 0);
     let (mut blocks, mut begun, mut ended) = (Vec::new(), !is_first, false);
     let runaway = |text: String| {
         let message = format!(
-            "a quote opens before `{text}`, and nothing closes it where a field ends: it would swallow the rows behind it"
+            "unterminated quoted field starting with `{text}`; it would include the rows that follow"
         );
-        let remedy = "close it, or, if quotes are signs like others in this file, write `quote: \"\\u0001\"` in `csv`";
+        let remedy = "add the closing quote or, if quotes are ordinary characters in this file, set `quote: \"\\u0001\"` under `csv`";
         DataError::input(&file.location, format!("{message}; {remedy}"))
     };
     while !ended {
@@ -181,7 +183,7 @@ async fn read_blocks(
     Ok(Some((common, size)))
 }
 
-/// Reads so many pieces before they are asked for, without the mark that Windows programs put before text.
+/// Prefetches up to `count` chunks in a background task, and strips a leading byte order mark.
 fn ahead(
     mut pieces: BoxStream<'static, Result<Bytes, DataError>>,
     count: usize,
@@ -196,7 +198,7 @@ fn ahead(
             {
                 *piece = piece.slice(BOM.len()..);
             }
-            // Nobody wants it where something was found that ends the pass.
+            // The receiver is dropped if the pass ends early.
             if send.send(piece).await.is_err() {
                 break;
             }
@@ -205,31 +207,32 @@ fn ahead(
     receive
 }
 
-/// Which line ends are ends of records, in text on its way.
+/// Tracks the quoting state across chunks, to find the line breaks that end records.
 struct Quotes {
     quote: u8,
     delimiter: u8,
-    /// A backslash may belong to the quote behind it.
+    /// The escape character, or a backslash if none is set. A quote that follows it counts as irregular.
     escape: u8,
     inside: bool,
-    /// A quote within a field was the last byte so far: the next one says whether the field ends.
+    /// Whether the previous chunk ended with a quote inside a quoted field. The next byte determines whether the field
+    /// ends.
     open: bool,
     before: u8,
-    /// Where the field that we are in began, if in this piece.
+    /// The offset at which the current quoted field began, if that was in the current chunk.
     began: Option<usize>,
-    /// How it begins, if in an earlier one, and whether it has run over a line end since.
+    /// The first bytes of the current quoted field, if it began in an earlier chunk.
     text: Vec<u8>,
     runs: bool,
 }
 
-/// A quote that neither begins a field nor ends it.
+/// A quote that neither begins nor ends a field.
 enum Odd {
     Quote,
-    /// The field has run over a line end by then, so that another quote was meant to end it: how it begins.
+    /// The field already spans several lines, so its closing quote is probably missing. Holds the start of the field.
     Runaway(String),
 }
 
-/// Bytes of a field that are shown.
+/// The maximum number of bytes of a field that an error message shows.
 const SHOWN: usize = 40;
 
 impl Quotes {
@@ -253,7 +256,7 @@ impl Quotes {
         byte == self.delimiter || matches!(byte, b'\n' | b'\r')
     }
 
-    /// How the text of the field that we are in begins, if it has run over a line end.
+    /// Returns the start of the current quoted field if the field spans several lines.
     fn runaway(&self, piece: &[u8], to: usize) -> Option<String> {
         let from = self.began.unwrap_or(0);
         let text = if self.began.is_some() { &piece[from..to] } else { &self.text[..] };
@@ -262,20 +265,21 @@ impl Quotes {
         runs.then(|| String::from_utf8_lossy(&line[..line.len().min(SHOWN)]).into_owned())
     }
 
-    /// At the end of the text: how the field that is still open begins, if it has run over a line end.
+    /// Returns the start of a multiline quoted field that is still open at the end of the file.
     fn left_open(&self) -> Option<String> {
         if self.inside && !self.open { self.runaway(&[], 0) } else { None }
     }
 
-    /// What a quote in the middle of a field means.
+    /// Classifies a quote in the middle of a quoted field, which is followed by the byte `next`.
     fn odd(&self, piece: &[u8], at: usize, next: u8) -> Odd {
         let blank = next == b' ' || next == b'\t';
         self.runaway(piece, at).filter(|_| !blank).map_or(Odd::Quote, Odd::Runaway)
     }
 
-    /// Place of the last line end in the next piece that ends a record.
+    /// Scans the next chunk, and returns the offset of its last line break that ends a record.
     fn last_end(&mut self, piece: &[u8]) -> Result<Option<usize>, Odd> {
         let (mut at, mut end) = (0, None);
+        // Resolve a quote at the end of the previous chunk: it was either doubled or the end of its field.
         if let (true, Some(&first)) = (self.open, piece.first()) {
             self.open = false;
             match first == self.quote {
@@ -303,6 +307,7 @@ impl Quotes {
                 (true, Some(&other)) => return Err(self.odd(piece, next, other)),
             }
         }
+        // Save the start of a field that continues in the next chunk, for error messages.
         if self.inside {
             let from = self.began.take();
             self.runs |= memchr::memchr(b'\n', &piece[from.unwrap_or(0)..]).is_some();
@@ -315,7 +320,7 @@ impl Quotes {
     }
 }
 
-/// Reads a block; the first one of a file may begin with a header.
+/// Decodes and summarizes a block. The first block of a file may begin with a header.
 fn records(block: &[Bytes], options: &CsvOptions, names: &[String], is_first: bool) -> Result<Common, ArrowError> {
     let mut decoder = decoder(names, options, is_first && options.header);
     let mut common = Common::of_nothing(names.len());
@@ -328,7 +333,7 @@ fn records(block: &[Bytes], options: &CsvOptions, names: &[String], is_first: bo
             }
         }
     }
-    // The last record may lack its line's end, which an empty buffer stands for.
+    // An empty buffer ends the last record, which may have no line break.
     decoder.decode(&[])?;
     common.see(decoder.flush()?, options);
     Ok(common)
@@ -355,7 +360,7 @@ mod tests {
             ("\"he said \"\"no\"\"\"\n1", Some(Some(16))),
             ("\"\",\"\"\"\"\r\n", Some(Some(8))),
             ("no end", Some(None)),
-            // Who reads the fields knows what these mean.
+            // Irregular quotes are left to the sequential reader.
             ("5\" pipe\n", None),
             ("a, \"b\"\n", None),
             ("\"he said \\\"no\\\"\"\n", None),
@@ -367,7 +372,7 @@ mod tests {
         }
     }
 
-    /// Every way to cut text into blocks gives what the whole gives.
+    /// Every way of splitting the text into blocks gives the same summary as one block.
     #[test]
     fn blocks_are_the_whole() {
         let text = "id,x,note\n1,1.5,\"a\nb\"\n\n2,,\n3,-2.25,c\r\n4,NA,\"d,\"\"e\"\"\"";

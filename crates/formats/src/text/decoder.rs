@@ -22,7 +22,7 @@ pub(super) struct FieldDecoder {
     records: usize,
 }
 
-/// Returns a decoder for these columns. `header` says whether the text begins with their names.
+/// Returns a decoder for these columns. `header` is true if the text begins with their names.
 pub(super) fn decoder(names: &[String], options: &CsvOptions, header: bool) -> FieldDecoder {
     let field = |name: &String| Field::new(name, DataType::Utf8, true);
     let schema = Arc::new(Schema::new(names.iter().map(field).collect::<Vec<_>>()));

@@ -1,4 +1,4 @@
-//! Types of columns of text: the narrowest that all values of all files have.
+//! Type inference for columns of text: finds the narrowest type that all values in all files can be parsed as.
 
 mod accounting;
 mod likeness;
@@ -19,71 +19,84 @@ use likeness::{is_sum, looks_like};
 use spelling::{is_code, is_far, is_fraction, plain_date, plain_float, plain_int, plain_timestamp};
 pub(super) use together::{settled, taken_for_thousands};
 
-/// Share of values that are numbers from which what else is there was hardly meant as a category.
+/// The share of numbers (or timestamps) in a string column at which the other values are probably errors, and cause a
+/// warning.
 const MOSTLY: f64 = 0.9;
-/// Values of a kind from which on a single other one, such as `Total` in the last row, was hardly meant as a category.
+/// The number of numbers (or timestamps) at which a single other value, such as `Total` in the last row, causes a
+/// warning.
 const FEW: u64 = 5;
-/// Most characters of a value in a message.
+/// The maximum number of characters of a value that a message shows.
 const SHOWN: usize = 40;
 
-/// What all values of a column have in common.
+/// The type inference state of one column. A flag that is named after a type is true while all values so far can be
+/// parsed as that type.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Guess {
+    /// Whether any value has been seen.
     seen: bool,
     bool: bool,
     int: bool,
-    /// Whole numbers, however they are written.
+    /// Whether all values are integers, possibly with a zero fraction as in `3.0`.
     pub(super) whole: bool,
     float: bool,
-    /// Some number has a fraction or an exponent, or is none of the whole ones.
+    /// Whether any number has a fraction or an exponent, or is NaN or infinite.
     fraction: bool,
-    /// Some whole number does not fit 64 bits.
+    /// Whether any integer does not fit in 64 bits.
     long: bool,
     date: bool,
     timestamp: bool,
-    /// Some date or time lies beyond the years of nanoseconds.
+    /// Whether any date or timestamp is outside the range of nanosecond timestamps.
     far: bool,
-    /// Numbers with commas between thousands, or before fractions.
+    /// The evidence that commas are thousands separators.
     groups: Commas,
+    /// The evidence that commas are decimal separators.
     decimals: Commas,
-    /// The first number with a point that may stand between thousands, and whether one has a comma behind such a point.
+    /// The first number with a point that may be a thousands separator.
     pointed: Option<String>,
+    /// Whether any number has both such a point and a decimal comma.
     both: bool,
     days: Days,
-    /// Values that are numbers, others, and the first of these.
+    /// The count of values that are numbers.
     numbers: u64,
+    /// The count of values that are not numbers.
     others: u64,
+    /// The first value that is not a number.
     example: Option<String>,
-    /// Others that are dates or times, and the first value that is neither.
+    /// The count of values that are dates or timestamps.
     times: u64,
+    /// The first value that is neither a number nor a date or timestamp.
     neither: Option<String>,
-    /// Others that are amounts, such as `(1,200.50)`.
+    /// The values that are formatted amounts, such as `(1,200.50)`.
     amounts: FormattedAmounts,
-    /// Words for "missing" in place of values.
+    /// The count of missing-value markers, such as `NA`.
     pub(super) missing: u64,
-    /// Every field begins with a blank.
+    /// Whether every value begins with a space.
     padded: bool,
-    /// The last field, once there is one, if it names a sum.
+    /// `None` until a value has been seen. After that, it holds the last value if that is a label such as `Total`.
     sum: Option<Option<String>>,
 }
 
-/// Numbers with commas of one meaning.
+/// The evidence for one interpretation of the commas in a column's numbers.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Commas {
+    /// Whether all values are valid numbers under this interpretation.
     all: bool,
-    /// Some value cannot be read otherwise.
+    /// Whether some value rules out the other interpretation.
     is_sure: bool,
-    /// Some value is no list of whole numbers either.
+    /// Whether some value also cannot be a comma-separated list of integers.
     is_single: bool,
 }
 
-/// Dates in any spelling.
+/// The evidence for a column of dates in any supported format.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Days {
+    /// Whether all values can be read with the day first.
     dmy: bool,
+    /// Whether all values can be read with the month first.
     mdy: bool,
-    /// Some date does not begin with its year.
+    /// Whether any date does not begin with its year.
     turned: bool,
+    /// Whether any date has a time of day.
     timed: bool,
 }
 
@@ -120,7 +133,7 @@ impl Default for Guess {
 }
 
 impl Guess {
-    /// Takes in the values of a batch; nulls say nothing.
+    /// Updates the state with the values of a batch. Nulls are ignored.
     pub(crate) fn see_all(&mut self, values: &StringArray, options: &CsvOptions) {
         self.padded = self.padded && values.iter().flatten().all(|value| value.starts_with(' '));
         if let Some(last) = values.iter().flatten().next_back() {
@@ -128,6 +141,7 @@ impl Guess {
         }
         let mut only_fractions = options.lenient && self.only_fractions();
         for value in values.iter().flatten() {
+            // Fast path: once only the float type remains, a plain decimal number just needs to be counted.
             if only_fractions && is_fraction(value) {
                 self.numbers += 1;
                 continue;
@@ -143,13 +157,13 @@ impl Guess {
         }
     }
 
-    /// Whether a number with a plain fraction changes nothing any more but how many there are.
+    /// Returns whether a plain decimal number can no longer change anything but the count of numbers.
     fn only_fractions(&self) -> bool {
         let others = self.bool || self.int || self.whole || self.date || self.timestamp || self.days.dmy || self.days.mdy;
         self.float && self.fraction && !others && !self.decimals.all
     }
 
-    /// Takes in what was seen of the values behind; the same as if they had been seen here.
+    /// Merges the state of the values that follow. The result is the same as if they had been observed here.
     pub(crate) fn merge(&mut self, next: Self) {
         let commas = |own: Commas, next: Commas| Commas {
             all: own.all && next.all,
@@ -189,6 +203,7 @@ impl Guess {
         };
     }
 
+    /// Updates the type flags with one value. `is_code` marks an identifier that only looks like a number.
     fn see(&mut self, value: &str, is_code: bool) {
         self.seen = true;
         self.bool = self.bool && (value.eq_ignore_ascii_case("true") || value.eq_ignore_ascii_case("false"));
@@ -205,6 +220,7 @@ impl Guess {
         }
     }
 
+    /// Updates the state with a normalized value, also considering separators in numbers and non-ISO dates.
     fn see_leniently(&mut self, value: &str) {
         let (was, is_code) = (self.timestamp, is_code(value));
         self.see(value, is_code);
@@ -243,11 +259,11 @@ impl Guess {
         }
     }
 
-    /// What the commas and points of a value may mean.
+    /// Updates the evidence for thousands and decimal separators with one value.
     fn see_signs(&mut self, value: &str) {
         let is_plain = |b: u8| b.is_ascii_digit() || matches!(b, b'.' | b'-' | b'+');
         let (has_comma, has_point) = (value.contains(','), value.contains('.'));
-        // A number without commas has no groups, and without points a fraction is none of its doubts.
+        // A plain number always fits commas as thousands separators. It fits decimal commas if it also has no point.
         let is_number = self.float && !has_comma && value.bytes().all(is_plain);
         for (commas, group, point, is_known) in
             [(&mut self.groups, ',', '.', is_number), (&mut self.decimals, '.', ',', is_number && !has_point)]
@@ -267,13 +283,13 @@ impl Guess {
         }
     }
 
-    /// The type of the column, its table being written so.
+    /// Returns the inferred type of the column under the given options.
     pub(super) fn data_type(&self, options: &CsvOptions) -> DataType {
         match self {
             Guess { seen: false, .. } => DataType::Utf8,
             Guess { bool: true, .. } => DataType::Boolean,
             Guess { int: true, .. } => DataType::Int64,
-            // Each stays apart from the next: as a float it would not.
+            // Integers beyond 64 bits stay strings, because different ones could become the same float.
             Guess { float: true, long: true, fraction: false, .. } => DataType::Utf8,
             Guess { float: true, .. } => DataType::Float64,
             Guess { date: true, .. } => DataType::Date32,
@@ -287,7 +303,7 @@ impl Guess {
         }
     }
 
-    /// The type of times: nanoseconds, unless some lie beyond their years.
+    /// Returns the timestamp type: nanoseconds, or microseconds if any value is outside the nanosecond range.
     fn time(&self) -> DataType {
         match self.far {
             false => types::timestamp_utc(),
@@ -295,12 +311,12 @@ impl Guess {
         }
     }
 
-    /// Whether all values are numbers with the commas of the table.
+    /// Returns whether all values are numbers with the table's decimal or thousands comma.
     fn has_signs(&self, options: &CsvOptions) -> bool {
         (options.decimal == Some(',') && self.decimals.all) || (options.thousands == Some(',') && self.groups.all)
     }
 
-    /// Whether all values are dates whose parts have the order of the table.
+    /// Returns whether all values are dates in the table's order of day and month.
     fn are_days(&self, options: &CsvOptions) -> bool {
         let Days { dmy, mdy, turned, .. } = self.days;
         match options.dates {
@@ -311,8 +327,8 @@ impl Guess {
         }
     }
 
-    /// The type that delimited text has for one that training found, if all values can be read so. A column without
-    /// values has any.
+    /// Returns the CSV type that corresponds to `preferred`, a declared or training type, if all values can be parsed
+    /// as that type. A column without values fits every such type.
     pub(super) fn remembered(&self, found: &DataType, options: &CsvOptions) -> Option<DataType> {
         let signs = self.has_signs(options);
         let (fits, to) = match found {
@@ -327,63 +343,65 @@ impl Guess {
         fits.then_some(to)
     }
 
-    /// What to say of a column of text that was probably meant otherwise.
+    /// Returns a warning for a string column that was probably meant to be read differently.
     pub(super) fn warning(&self, column: &str) -> Option<String> {
         let sum = self.sum.as_ref().and_then(Option::as_ref).map(|word| {
-            format!("column `{column}` ends with `{word}`: if that row sums up the others, write WHERE \"{column}\" IS DISTINCT FROM '{word}' in the query")
+            format!("the last value of column `{column}` is `{word}`; if that is a totals row, add WHERE \"{column}\" IS DISTINCT FROM '{word}' to the query")
         });
         let padded = (self.seen && self.padded).then(|| {
-            format!("every text of column `{column}` begins with a blank: trim(\"{column}\") in the query takes it away")
+            format!("every value of column `{column}` begins with a space; use trim(\"{column}\") in the query to remove it")
         });
         self.other_type(column).or(sum).or(padded)
     }
 
+    /// Returns a warning that explains why a column that looks like numbers or dates is read as strings.
     fn other_type(&self, column: &str) -> Option<String> {
         let shown = self.example.as_deref().unwrap_or_default();
-        let subject = format!("column `{column}` is text");
+        let subject = format!("column `{column}` is read as text");
         if self.float && self.long && !self.fraction {
-            return Some(format!("{subject}: its whole numbers are too long for 64 bits, and stay apart so"));
+            return Some(format!("{subject}: its integers are too large for 64 bits and would lose precision as floats"));
         }
         if self.seen && self.groups.all && self.decimals.all && shown.contains(',') {
-            let both = "write `csv: {thousands: \",\"}` or `csv: {decimal: \",\"}` for the table";
-            return Some(format!("{subject}: `{shown}` may be a number of thousands or a fraction; {both}"));
+            let both = "set `csv: {thousands: \",\"}` or `csv: {decimal: \",\"}` for the table";
+            return Some(format!("{subject}: the comma in `{shown}` could be a thousands separator or a decimal separator; {both}"));
         }
         if self.seen && shown.contains(',') && (self.groups.all || self.decimals.all) {
             let option = if self.groups.all { "thousands" } else { "decimal" };
             return Some(format!(
-                "{subject}: `{shown}` may be a list; if it is a number, write `csv: {{{option}: \",\"}}` for the table"
+                "{subject}: `{shown}` may be a list; if it is a number, set `csv: {{{option}: \",\"}}` for the table"
             ));
         }
         if self.days.dmy && self.days.mdy && self.days.turned {
             return Some(format!(
-                "{subject}: `{shown}` may begin with its day or with its month; write `csv: {{dates: dmy}}` or `csv: {{dates: mdy}}` for the table"
+                "{subject}: the date `{shown}` could be day-first or month-first; set `csv: {{dates: dmy}}` or `csv: {{dates: mdy}}` for the table"
             ));
         }
         if let Some(warning) = self.amounts.warning(column, self.numbers, self.numbers + self.others) {
             return Some(warning);
         }
         if let Some(remedy) = looks_like(shown, column) {
-            return Some(format!("{subject}: `{shown}`; {remedy}"));
+            return Some(format!("{subject} because of values such as `{shown}`; {remedy}"));
         }
-        let remedy = |shown: &str| format!("if it stands for a missing value, write `csv: {{null: \"{shown}\"}}` for the table");
+        let remedy = |shown: &str| format!("if it represents a missing value, set `csv: {{null: \"{shown}\"}}` for the table");
         if let Some((percent, shown)) = self.odd() {
             let remedy = remedy(shown);
-            return Some(format!("{subject}, though {percent} % of its values are numbers: `{shown}` is none; {remedy}"));
+            return Some(format!("{subject} because `{shown}` is not a number, although {percent}% of its values are numbers; {remedy}"));
         }
         let (percent, shown) = mostly(self.times, self.numbers + self.others - self.times, self.neither.as_deref())?;
-        Some(format!("{subject}, though {percent} % of its values are times: `{shown}` is none; {}", remedy(shown)))
+        Some(format!("{subject} because `{shown}` is not a date or timestamp, although {percent}% of its values are; {}", remedy(shown)))
     }
 
-    /// The percentage of values that are numbers, where that is most but not all, and one that is none.
+    /// Returns the percentage of numeric values and an example of the others, if nearly all values are numbers.
     pub(crate) fn odd(&self) -> Option<(f64, &str)> {
         mostly(self.numbers, self.others, self.example.as_deref())
     }
 }
 
-/// The percentage of values of a kind, where that is most but not all or all but one, and one that is none.
+/// Returns the percentage of matching values and an example of the others, if at least [`WARNING_SHARE`] of the values
+/// match or there is a single outlier. Returns `None` if all match.
 fn mostly(of_kind: u64, others: u64, example: Option<&str>) -> Option<(f64, &str)> {
     let share = of_kind as f64 / (of_kind + others).max(1) as f64;
-    // Never all of them: there is an example.
+    // Round down, so that the percentage is never shown as 100.
     let percent = (share * 1000.0).floor() / 10.0;
     let is_one = others == 1 && of_kind >= FEW;
     (others > 0 && (share >= MOSTLY || is_one)).then_some((percent, example?))
@@ -399,9 +417,9 @@ mod tests {
         let times = ["2026-01-01", "2026-01-02", "2026-01-03", "2026-01-04", "2026-01-05", "Total"];
         let (guess, _) = seen(&times, true);
         let warning = guess.warning("day").unwrap();
-        assert!(warning.contains("83.3 % of its values are times: `Total` is none"), "{warning}");
+        assert!(warning.contains("`Total` is not a date or timestamp, although 83.3% of its values are"), "{warning}");
         let (guess, _) = seen(&["1", "2", "3", "4", "5", "Total"], true);
-        assert!(guess.warning("id").unwrap().contains("are numbers: `Total` is none"));
+        assert!(guess.warning("id").unwrap().contains("`Total` is not a number"));
         let (guess, _) = seen(&["2026-01-01", "2026-01-02", "soon", "later"], true);
         assert_eq!(guess.warning("day"), None, "a column of words");
     }
@@ -409,15 +427,15 @@ mod tests {
     #[test]
     fn texts_that_were_probably_not_meant_so_are_told_of() {
         let told = |values: &[&str]| seen(values, true).0.warning("c").unwrap_or_default();
-        assert!(told(&["north", "south", "Total"]).contains("ends with `Total`"));
-        assert!(told(&[" north", " south"]).contains("begins with a blank"));
+        assert!(told(&["north", "south", "Total"]).contains("the last value of column `c` is `Total`"));
+        assert!(told(&[" north", " south"]).contains("begins with a space"));
         for number in ["2\u{a0}944", "39.1 mm"] {
             assert!(told(&[number]).contains("if it is meant as a number"), "{number}");
         }
         assert_eq!(told(&["12 Elm", "total", " partial"]), "");
     }
 
-    /// Where a pass is cut into parts changes nothing that anybody asks.
+    /// Splitting a column into parts and merging their states does not change any result.
     #[test]
     fn parts_of_a_column_say_together_what_the_whole_does() {
         const VALUES: [&str; 24] = [
@@ -458,7 +476,7 @@ mod tests {
             (chance >> 33) as usize % below
         };
         for round in 0..4000 {
-            // Few kinds of values at a time: all of them are text.
+            // Use few distinct values per round, because a mix of all of them is always inferred as a string.
             let kinds: Vec<&str> = (0..1 + round % 4).map(|_| VALUES[draw(VALUES.len())]).collect();
             let values: Vec<&str> = (0..12).map(|_| kinds[draw(kinds.len())]).collect();
             let (whole, options) = seen(&values, true);
@@ -555,14 +573,14 @@ mod tests {
         assert_eq!(told(&incomes), None);
         incomes.insert(7, "about 3");
         let text = told(&incomes).unwrap_or_default();
-        assert!(text.starts_with("column `income` is text, though 96 % of its values are numbers: `about 3` is none"), "{text}");
+        assert!(text.starts_with("column `income` is read as text because `about 3` is not a number, although 96% of its values are numbers"), "{text}");
         assert_eq!((told(&["1", "2", "a"]), told(&["May Smith 12", "elm"])), (None, None));
         for (values, remedy) in [
             (["$12.50", "$3"], "replace(\"income\", '$', '')"),
             (["5 Mar 2026", "17 Apr 2026"], "to_date(\"income\", '%d %b %Y')"),
             (["1,200", "3,400"], "thousands: \",\""),
             (["1/5/2026", "2/6/2026"], "dates: dmy"),
-            (["18123456789012340001", "7"], "too long for 64 bits"),
+            (["18123456789012340001", "7"], "too large for 64 bits"),
         ] {
             assert!(told(&values).is_some_and(|text| text.contains(remedy)), "{values:?}: {:?}", told(&values));
         }

@@ -1,4 +1,5 @@
-//! Column names from the first record of delimited text. Empty and repeated names are replaced by unique ones.
+//! CSV header parsing: reads the column names from the first record, and replaces empty and duplicate names with unique
+//! ones.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,7 +10,7 @@ use sheaf_job::CsvOptions;
 use super::packing::HEAD;
 use super::{MAX_COLUMNS, layout, unreadable};
 
-/// The most renamed columns that get a warning of their own.
+/// The maximum number of renamed columns that get a warning of their own.
 const MAX_RENAME_WARNINGS: usize = 10;
 
 /// The header of a file.
@@ -17,11 +18,11 @@ const MAX_RENAME_WARNINGS: usize = 10;
 pub(super) struct Names {
     pub(super) names: Vec<String>,
     pub(super) warnings: Vec<String>,
-    /// Whether a name goes over several lines.
+    /// Whether any name contains a line break.
     pub(super) multiline: bool,
 }
 
-/// Reads the header from the first bytes of a file, of which there are at most [`HEAD`].
+/// Reads the header from the first bytes of a file, of which there are at most [`HEAD_BYTES`].
 pub(super) fn names(head: &[u8], options: &CsvOptions) -> Result<Names, String> {
     let delimiter = options.delimiter.map_or(b',', |delimiter| delimiter as u8);
     check_width(head, options, delimiter)?;
@@ -46,7 +47,7 @@ pub(super) fn names(head: &[u8], options: &CsvOptions) -> Result<Names, String> 
     if nameless > 1 && 2 * nameless >= given.len() && !(options.lenient && layout::is_row(head, options, delimiter)) {
         let first = given.iter().position(String::is_empty).map_or(1, |at| at + 1);
         return Err(format!(
-            "column {first} has no name; if the names stand some lines below, write `skip: LINES` in `csv`, or --skip LINES"
+            "column {first} has no name; if the header is further down, set `skip: LINES` under `csv`, or --skip LINES"
         ));
     }
     let mut warnings: Vec<String> =
@@ -93,7 +94,7 @@ fn make_unique(given: &[String], lenient: bool) -> Result<Vec<String>, String> {
                 names.push(name.clone());
                 continue;
             }
-            _ if !lenient => return Err(format!("column `{name}` stands twice in the header")),
+            _ if !lenient => return Err(format!("duplicate column name `{name}` in the header")),
             _ => name.as_str(),
         };
         names.push(loop {
@@ -111,13 +112,13 @@ fn make_unique(given: &[String], lenient: bool) -> Result<Vec<String>, String> {
 fn describe_renames(given: &[String], names: &[String]) -> Vec<String> {
     let mut renamed = (1_usize..).zip(given.iter().zip(names)).filter(|(_, (old, new))| old != new);
     let describe = |(number, (old, new)): (usize, (&String, &String))| match old.is_empty() {
-        true => format!("column {number} has no name: it is `{new}` here"),
-        false => format!("column `{old}` stands twice: the one in place {number} is `{new}` here"),
+        true => format!("column {number} has no name and was named `{new}`"),
+        false => format!("duplicate column name `{old}`: the column at position {number} was renamed to `{new}`"),
     };
     let mut warnings: Vec<String> = renamed.by_ref().take(MAX_RENAME_WARNINGS).map(describe).collect();
     let more = renamed.count();
     if more > 0 {
-        warnings.push(format!("columns with empty or repeated names are renamed in the same way in {more} more places"));
+        warnings.push(format!("{more} more columns with empty or duplicate names were renamed in the same way"));
     }
     warnings
 }
@@ -127,6 +128,6 @@ fn row_as_names(names: &[String]) -> Option<String> {
     let is_number = |name: &&String| name.parse::<f64>().is_ok_and(f64::is_finite);
     let numbers: Vec<&String> = names.iter().filter(is_number).collect();
     let fraction = numbers.iter().find(|name| name.contains(['.', '-']))?;
-    let told = format!("the first line was taken for the names of the columns, and one is `{fraction}`");
-    (2 * numbers.len() > names.len()).then(|| format!("{told}; if it is a row, write `header: false` in `csv`, or --no-header"))
+    let told = format!("the first line was read as the header, but it contains the number `{fraction}`");
+    (2 * numbers.len() > names.len()).then(|| format!("{told}; if it is a data row, set `header: false` under `csv`, or --no-header"))
 }

@@ -1,4 +1,7 @@
-//! How the fields of delimited text stand, as far as its beginning leaves no doubt; and what to write where it does.
+//! CSV dialect detection: infers the delimiter, the quote character and the lines to skip from the start of a file.
+//!
+//! A setting is only inferred if it is unambiguous. Otherwise this module produces a hint that tells the user which
+//! option to set.
 
 use sheaf_job::CsvOptions;
 
@@ -6,28 +9,29 @@ use super::BOM;
 use super::packing::Head;
 use crate::hive_paths;
 
-/// Records that are looked at.
+/// The number of records that are examined.
 const RECORDS: usize = 200;
-/// What separates fields, the usual one first; Hive's is the byte 1.
+/// The candidate delimiters, with the most common first. The byte 1 is Hive's default.
 const DELIMITERS: [u8; 7] = [b',', b';', b'\t', b'|', 1, b'^', b'~'];
-/// What also stands within values.
+/// Delimiters that also occur often inside values, and so need stronger evidence.
 const DOUBTFUL: [u8; 2] = [b' ', b':'];
-/// Fields of numbers, and of anything, from which on blanks between them are certain.
+/// The number of fields per record at which a space is accepted as the delimiter, if all fields are numbers.
 const NUMBERS: usize = 4;
+/// The number of fields per record at which a space is accepted as the delimiter, whatever the fields contain.
 const MANY: usize = 6;
 
-/// What a file's beginning says.
+/// The dialect that was detected from the start of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Layout {
-    /// Between two fields.
+    /// The field delimiter.
     pub(super) delimiter: u8,
-    /// Around fields, where it is not the usual sign.
+    /// The quote character, if one other than the double quote was detected.
     pub(super) quote: Option<u8>,
-    /// Lines before the header.
+    /// The number of lines before the header.
     pub(super) skip: u32,
 }
 
-/// The layout of a file. `usual` separates fields where its beginning does not say otherwise.
+/// Detects the dialect of a file. `default` is the delimiter to prefer, and to use if none is detected.
 pub(super) fn layout(head: &Head, options: &CsvOptions, usual: u8) -> Layout {
     let given = options.delimiter.map(|delimiter| delimiter as u8);
     let skip = options.skip.unwrap_or(0);
@@ -51,12 +55,13 @@ pub(super) fn layout(head: &Head, options: &CsvOptions, usual: u8) -> Layout {
     Layout { delimiter: given.unwrap_or(if blanks { b' ' } else { usual }), quote: None, skip }
 }
 
-/// Whether records have several fields, and all of them the same number.
+/// Returns whether all records have the same number of fields, and more than one.
 fn is_even(widths: &[usize]) -> bool {
     widths.first().is_some_and(|first| *first > 1 && widths.iter().all(|width| width == first))
 }
 
-/// Whether all records have the same number of fields once `'` stands around them, and each of them is a line.
+/// Returns whether the text has no double quotes, and `'` as the quote character gives single-line records of equal
+/// width.
 fn has_single_quotes(text: &[u8], is_cut: bool, options: &CsvOptions, delimiter: u8) -> bool {
     let options = CsvOptions { quote: Some('\''), ..options.clone() };
     let records = || reader(text, &options, delimiter).into_byte_records().map_while(Result::ok).take(RECORDS);
@@ -64,17 +69,19 @@ fn has_single_quotes(text: &[u8], is_cut: bool, options: &CsvOptions, delimiter:
     !text.contains(&b'"') && is_even(&widths(text, is_cut, &options, delimiter)) && is_line()
 }
 
-/// Whether words between blanks are fields: as many in each record, and more than a value of several words has.
+/// Returns whether spaces are delimiters: all records have the same number of fields, and too many to be words of one
+/// value.
 fn are_fields(text: &[u8], is_cut: bool, options: &CsvOptions) -> bool {
     let widths = widths(text, is_cut, options, b' ');
     let Some(width) = widths.first().filter(|_| is_even(&widths)) else { return false };
+    // Groups of three digits, as in `1 234 567`, are one number with thousands separators.
     let is_group = |field: &[u8]| field.len() == 3 && field.iter().all(u8::is_ascii_digit);
     let rows = || reader(text, options, b' ').into_byte_records().map_while(Result::ok).take(widths.len()).skip(1);
     let are_numbers = || rows().all(|row| row.iter().all(is_number)) && !rows().all(|row| row.iter().skip(1).all(is_group));
     (*width >= MANY && widths.len() > 2) || (*width >= NUMBERS && widths.len() > 1 && are_numbers())
 }
 
-/// What is to be said of a file of one column, `name`, if its lines look like several fields.
+/// Returns a warning for a file with the single column `name` if another delimiter would split its lines consistently.
 pub(super) fn alone(text: &[u8], is_cut: bool, options: &CsvOptions, name: &str) -> Option<String> {
     let own = options.delimiter.map_or(b',', |delimiter| delimiter as u8);
     let separates = |delimiter: &&u8| {
@@ -86,11 +93,11 @@ pub(super) fn alone(text: &[u8], is_cut: bool, options: &CsvOptions, name: &str)
     let delimiter = DELIMITERS.iter().chain(&DOUBTFUL).filter(|delimiter| **delimiter != own).find(separates)?;
     let shown = char::from(*delimiter).to_string();
     Some(format!(
-        "the file has one column only, `{name}`; if {shown:?} separates fields, write `delimiter: {shown:?}` in `csv`, or --delimiter {shown:?}"
+        "the file has only one column, `{name}`; if the delimiter is {shown:?}, set `delimiter: {shown:?}` under `csv`, or --delimiter {shown:?}"
     ))
 }
 
-/// The delimiter of a first line `sep=;`, as spreadsheets understand it.
+/// Returns the delimiter that a first line such as `sep=;` declares, which is an Excel convention.
 fn said(text: &[u8]) -> Option<u8> {
     let text = text.strip_prefix(BOM).unwrap_or(text);
     let line = text.split(|byte| *byte == b'\n').next()?;
@@ -101,7 +108,7 @@ fn said(text: &[u8]) -> Option<u8> {
     }
 }
 
-/// The text after some lines, and after the mark that Windows programs begin with.
+/// Returns the text after the byte order mark and the first `lines` lines.
 pub(super) fn after(text: &[u8], lines: u32) -> &[u8] {
     let mut rest = text.strip_prefix(BOM).unwrap_or(text);
     for _ in 0..lines {
@@ -110,7 +117,7 @@ pub(super) fn after(text: &[u8], lines: u32) -> &[u8] {
     rest
 }
 
-/// A reader of text that is written so.
+/// Returns a CSV reader with these options that allows records of different widths.
 pub(super) fn reader<'a>(text: &'a [u8], options: &CsvOptions, delimiter: u8) -> csv::Reader<&'a [u8]> {
     csv::ReaderBuilder::new()
         .has_headers(false)
@@ -122,7 +129,7 @@ pub(super) fn reader<'a>(text: &'a [u8], options: &CsvOptions, delimiter: u8) ->
         .from_reader(text)
 }
 
-/// How many fields the first records have, the one left out that the end of the head may cut.
+/// Returns the number of fields in each of the first records. The last record is left out if it may be truncated.
 fn widths(text: &[u8], is_cut: bool, options: &CsvOptions, delimiter: u8) -> Vec<usize> {
     let mut widths: Vec<usize> =
         reader(text, options, delimiter).byte_records().map_while(Result::ok).take(RECORDS).map(|record| record.len()).collect();
@@ -132,30 +139,33 @@ fn widths(text: &[u8], is_cut: bool, options: &CsvOptions, delimiter: u8) -> Vec
     widths
 }
 
-/// The first line whose record has another number of fields than the header, and whether it holds nothing but blanks.
+/// Returns the line number of the first record whose width differs from the header's, and whether that line is only
+/// whitespace.
 pub(super) fn first_uneven(text: &[u8], skip: u32, options: &CsvOptions) -> Option<(usize, bool)> {
     let (text, delimiter) = (after(text, skip), options.delimiter.map_or(b',', |delimiter| delimiter as u8));
     let mut records = reader(text, options, delimiter).into_byte_records().map_while(Result::ok);
     let width = records.next()?.len();
     let record = records.find(|record| record.len() != width)?;
     let at = record.position()?.byte() as usize;
-    // Empty lines stand before a record, not in it.
+    // The position of a record includes the empty lines before it, so skip them.
     let at = at + text[at..].iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
-    // DOS ended files with the byte 26.
+    // DOS programs end files with the byte 26 (Ctrl-Z).
     let is_blank = record.len() == 1 && record.as_slice().iter().all(|byte| byte.is_ascii_whitespace() || *byte == 26);
     Some((skip as usize + memchr::memchr_iter(b'\n', &text[..at]).count() + 1, is_blank))
 }
 
-/// Where the header seems to stand, below narrower records.
+/// A record that looks like the real header, because it is wider than the lines before it.
 struct Below {
-    /// Lines before it.
+    /// The number of lines before it.
     lines: usize,
     /// Whether it is the second record, and has one field more than the first.
     is_one_more: bool,
-    /// Whether all records behind it are as wide.
+    /// Whether all records after it have the same width.
     is_even: bool,
 }
 
+/// Finds the first record that is wider than the first one, if at least 90% of the records from there on have its
+/// width.
 fn below(head: &Head, options: &CsvOptions, delimiter: u8) -> Option<Below> {
     let records = reader(&head.text, options, delimiter).into_byte_records().map_while(Result::ok).take(RECORDS);
     let records: Vec<(usize, usize)> =
@@ -165,10 +175,10 @@ fn below(head: &Head, options: &CsvOptions, delimiter: u8) -> Option<Below> {
     let (at, width) = records[header];
     let rest = &records[header..];
     let alike = rest.iter().filter(|(_, other)| *other == width).count();
-    // Empty lines stand before a record, not in it.
+    // The position of a record includes the empty lines before it, so skip them.
     let at = at + head.text[at..].iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
     let lines = head.text[..at].iter().filter(|byte| **byte == b'\n').count();
-    // The end of the head may cut the last record.
+    // The last record may be truncated.
     let is_even = rest.len() > 1 && alike + usize::from(head.is_cut) >= rest.len();
     (lines > 0 && alike * 10 >= rest.len() * 9).then_some(Below {
         lines,
@@ -177,8 +187,11 @@ fn below(head: &Head, options: &CsvOptions, delimiter: u8) -> Option<Below> {
     })
 }
 
-/// What may help where records have other numbers of fields than the header. A title hides the delimiter, too: by commas, rows with decimal ones are even,
-/// and their names are one more title. So that delimiter counts by which the header comes first.
+/// Returns a hint for a file whose records are wider than its first line.
+///
+/// A title line also defeats delimiter detection: if rows with decimal commas are split at commas, they have equal
+/// widths, and the real header looks like another title. The delimiter that gives the earliest header is therefore
+/// used.
 pub(super) fn advice(head: &Head, options: &CsvOptions, delimiter: u8) -> Option<String> {
     let by = |delimiter: u8| below(head, options, delimiter).map(|found| (delimiter, found));
     let others = DELIMITERS.into_iter().filter_map(by).filter(|(_, found)| found.is_even);
@@ -186,18 +199,18 @@ pub(super) fn advice(head: &Head, options: &CsvOptions, delimiter: u8) -> Option
         by(delimiter).into_iter().chain(others).min_by_key(|(_, found)| found.lines)?;
     if is_one_more && is_row(&head.text, options, delimiter) {
         return Some(
-            "the rows have one field more than there are names: where R's `write.table` left out the name of the first, write the file \
-             with `col.names = NA`; where rows end with a separator, add one behind the names"
+            "the rows have one more field than the header; if R's `write.table` omitted the name of the first column, write the file with `col.names = NA`; if the rows end with a delimiter, add one to the end of the header"
                 .to_owned(),
         );
     }
     Some(format!(
-        "if the names of the columns stand in line {} only, write `skip: {lines}` in `csv`, or --skip {lines}",
+        "if the header is on line {}, set `skip: {lines}` under `csv`, or --skip {lines}",
         lines + 1
     ))
 }
 
-/// What is to be said where the first row has another value in a column than the folder of its name.
+/// Returns a warning if a column's value in the first row differs from the value of the partition directory with the
+/// same name.
 pub(super) fn beside_folder(text: &[u8], options: &CsvOptions, names: &[String], path: &str) -> Option<String> {
     let folders = hive_paths::folders(path);
     if folders.iter().all(|(name, _)| names.iter().all(|own| own != name)) {
@@ -211,12 +224,12 @@ pub(super) fn beside_folder(text: &[u8], options: &CsvOptions, names: &[String],
         let folder = folder?;
         let is_same = own.is_empty() || own == folder || number(own).is_some_and(|own| Some(own) == number(&folder));
         (!is_same).then(|| {
-            format!("column `{name}` is `{own}` in {path}, which lies in the folder of `{folder}`: what stands in the files counts; to have the folders', leave it out of the files")
+            format!("column `{name}` is `{own}` in {path}, but `{folder}` in its partition directory; the values in the files are used; to use the partition values, remove the column from the files")
         })
     })
 }
 
-/// Whether the second record has a number, and so is none of names.
+/// Returns whether the second record contains a number, and so is a data row and not a header.
 pub(super) fn is_row(text: &[u8], options: &CsvOptions, delimiter: u8) -> bool {
     let second = reader(text, options, delimiter).into_byte_records().map_while(Result::ok).nth(1);
     second.is_some_and(|record| record.iter().any(is_number))
@@ -292,12 +305,12 @@ mod tests {
     #[test]
     fn lines_before_the_header_are_told_of() {
         let told = |text| advice(&head(text), &CsvOptions::default(), b',');
-        assert!(told("Sales of 2026\n\nid,x\n1,2\n2,3\n").unwrap().contains("line 3 only, write `skip: 2`"));
-        assert!(told("Sales\n\ntown;price\nGraz;1,5\nLinz;2,5\n").unwrap().contains("line 3 only, write `skip: 2`"));
-        assert!(told("Sales, 2026\ntown;price\nGraz;1,5\nLinz;2,5\n").unwrap().contains("line 2 only, write `skip: 1`"));
+        assert!(told("Sales of 2026\n\nid,x\n1,2\n2,3\n").unwrap().contains("line 3, set `skip: 2`"));
+        assert!(told("Sales\n\ntown;price\nGraz;1,5\nLinz;2,5\n").unwrap().contains("line 3, set `skip: 2`"));
+        assert!(told("Sales, 2026\ntown;price\nGraz;1,5\nLinz;2,5\n").unwrap().contains("line 2, set `skip: 1`"));
         assert!(told("Sales\nmade; by hand\nid,x\n1,2\n2,3\n").unwrap().contains("`skip: 2`"));
         assert!(told("\"a\"\n\"1\",5\n").unwrap().contains("col.names = NA"));
-        assert!(told("a,b\n1,2,\n").unwrap().contains("add one behind the names"));
+        assert!(told("a,b\n1,2,\n").unwrap().contains("add one to the end of the header"));
         assert_eq!(told("id,x\n1,2\n2\n"), None);
     }
 }

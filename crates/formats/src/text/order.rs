@@ -1,4 +1,5 @@
-//! Files of a folder whose columns are others than the table's, or stand in another order: their text is written anew with its columns.
+//! Column alignment by name for CSV files. If a file lacks some of the table's columns or has them in another order,
+//! its text is rewritten with the table's columns as it is read.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -13,11 +14,13 @@ use crate::error::DataError;
 use crate::pin::PinnedFile;
 use crate::read_transform::Order;
 
-/// A backslash before a quote: the text is then not written as RFC 4180 has it.
+/// A backslash-escaped quote, which RFC 4180 does not allow and the rewrite does not support.
 const ESCAPED: &[u8] = b"\\\"";
 
-/// For each header, what gives its files the columns of all. One that shares no name with the first, or is odd in a way of its own, may
-/// be a title or a row: then no columns are added, and reading refuses its file.
+/// Returns, for each header, the alignment to the union of the columns of all headers.
+///
+/// A header that shares no name with the first one, or has different warnings, may really be a title or a data row. In
+/// that case no columns are added, and reading the file fails later.
 pub(super) fn united(headers: &[Names], options: &CsvOptions) -> Vec<Option<Order>> {
     let Some(first) = headers.first() else { return Vec::new() };
     let mut known: HashSet<&String> = first.names.iter().collect();
@@ -34,36 +37,36 @@ pub(super) fn united(headers: &[Names], options: &CsvOptions) -> Vec<Option<Orde
     headers.iter().map(|own| Order::within(&all, &own.names, options)).collect()
 }
 
-/// What is to be said of columns that some files do not have.
+/// Returns a warning for each column that some files lack.
 pub(super) fn lacking(files: &[PinnedFile]) -> Vec<String> {
     let mut counts = BTreeMap::<&String, usize>::new();
     for name in files.iter().filter_map(|file| file.packing.as_ref()?.order.as_ref()).flat_map(|order| &order.absent) {
         *counts.entry(name).or_default() += 1;
     }
     let all = files.len();
-    counts.iter().map(|(name, count)| format!("column `{name}` is not in {count} of {all} files: it is null there")).collect()
+    counts.iter().map(|(name, count)| format!("column `{name}` is missing from {count} of {all} files; it is null in their rows")).collect()
 }
 
-/// Text on its way.
+/// The state of a stream that rewrites CSV text with aligned columns.
 struct Reordering {
     text: BoxStream<'static, Result<Bytes, DataError>>,
     decoder: FieldDecoder,
     pending: Bytes,
     order: Order,
     file: PinnedFile,
-    /// Whether the header is written.
+    /// Whether the header has been written.
     begun: bool,
     ended: bool,
 }
 
-/// The text with the columns of the table.
+/// Rewrites a stream of CSV text so that it has the table's columns, in the table's order.
 pub(super) fn reordered(
     text: BoxStream<'static, Result<Bytes, DataError>>,
     order: &Order,
     file: &PinnedFile,
 ) -> BoxStream<'static, Result<Bytes, DataError>> {
     let names: Vec<String> = (order.absent.len()..order.places.len()).map(|at| at.to_string()).collect();
-    // Names are a record like others.
+    // The header is decoded as an ordinary record, so that it is reordered too.
     let decoder = decoder(&names, &order.csv, false);
     let state =
         Reordering { text, decoder, pending: Bytes::new(), order: order.clone(), file: file.clone(), begun: false, ended: false };
@@ -77,7 +80,7 @@ impl Reordering {
                 && let Some(piece) = self.text.next().await.transpose()?
             {
                 if memchr::memmem::find(&piece, ESCAPED).is_some() {
-                    let message = "its columns are fewer or stand in another order than those of other files, and its quotes behind backslashes; write the same ones in one order";
+                    let message = "the file's columns differ from those of the other files, and cannot be aligned because it escapes quotes with backslashes; write all files with the same columns in the same order";
                     return Err(DataError::input(&self.file.location, message));
                 }
                 self.pending = piece;

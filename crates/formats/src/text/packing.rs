@@ -1,4 +1,6 @@
-//! From the bytes of a file to UTF-8 text that begins with its header: unpacked, in other letters, without what stands before.
+//! Decompression and character decoding: converts the bytes of a file to UTF-8 text that begins at its header.
+//!
+//! It supports gzip, Zstandard, bzip2 and xz, and the character encodings of `encoding_rs`.
 
 use std::io;
 use std::pin::Pin;
@@ -18,19 +20,20 @@ use crate::error::DataError;
 use crate::pin::{PinnedFile, PinnedObject};
 use crate::read_transform::{Compression, Packing};
 
-/// Bytes of text that are handed on at once.
+/// The size of the chunks of decoded text.
 const PIECE: usize = 1 << 20;
-/// Bytes of text by which a file is judged before it is read.
+/// The number of bytes at the start of a file that are examined to detect its encoding and dialect.
 pub(super) const HEAD: usize = 1 << 20;
 
-/// A file's text as far as it is looked at before it is read.
+/// The decoded text at the start of a file, of at most [`HEAD_BYTES`].
 pub(super) struct Head {
     pub(super) text: Vec<u8>,
-    /// Whether there is more.
+    /// Whether the file continues after this text.
     pub(super) is_cut: bool,
 }
 
-/// How a file is packed, but for the lines before its header, and how it begins.
+/// Detects the compression and the encoding of a file, and returns them with the start of its text. It does not detect
+/// lines to skip.
 pub(super) async fn look(object: &PinnedObject, options: &CsvOptions, at: &str) -> Result<(Packing, Head), DataError> {
     let first = object.read(0..object.file().size.min(8)).await?;
     let mut packing = Packing { compression: Compression::of(&first), ..Packing::default() };
@@ -40,7 +43,7 @@ pub(super) async fn look(object: &PinnedObject, options: &CsvOptions, at: &str) 
     };
     let raw = head(text(object, &packing)).await?;
     if let Some(what) = strangers::known(&raw.text) {
-        return Err(DataError::input(&object.file().location, format!("it is {what}")));
+        return Err(DataError::input(&object.file().location, format!("the file is {what}")));
     }
     let encoding = given.unwrap_or_else(|| found(&raw.text));
     if encoding == UTF_8 {
@@ -52,11 +55,12 @@ pub(super) async fn look(object: &PinnedObject, options: &CsvOptions, at: &str) 
 }
 
 fn unknown(label: &str, at: &str) -> JobError {
-    let error = JobError::at(format!("{at}.csv.encoding"), format!("`{label}` is no encoding"));
-    error.hint("labels are those of web pages, such as windows-1252, iso-8859-2, utf-16le, shift_jis or gbk")
+    let error = JobError::at(format!("{at}.csv.encoding"), format!("unknown encoding `{label}`"));
+    error.hint("use a WHATWG encoding label, such as windows-1252, iso-8859-2, utf-16le, shift_jis or gbk")
 }
 
-/// Only what is certain: a mark at the beginning, or the zeros that Latin letters have in UTF-16.
+/// Detects an encoding only from unambiguous evidence: a byte order mark, or the zero bytes of Latin characters in
+/// UTF-16. The default is UTF-8.
 fn found(text: &[u8]) -> &'static Encoding {
     if let Some((encoding, _)) = Encoding::for_bom(text) {
         return encoding;
@@ -84,7 +88,7 @@ async fn head(mut text: BoxStream<'static, Result<Bytes, DataError>>) -> Result<
     Ok(Head { text: found, is_cut: false })
 }
 
-/// The text of a file.
+/// Streams the decoded text of a file.
 pub(crate) fn text(object: &PinnedObject, packing: &Packing) -> BoxStream<'static, Result<Bytes, DataError>> {
     match &packing.order {
         None => unpacked(object, packing),
@@ -92,6 +96,7 @@ pub(crate) fn text(object: &PinnedObject, packing: &Packing) -> BoxStream<'stati
     }
 }
 
+/// Streams the text of a file after decompression, transcoding and skipping lines.
 fn unpacked(object: &PinnedObject, packing: &Packing) -> BoxStream<'static, Result<Bytes, DataError>> {
     let bytes = object.clone().pieces(0..object.file().size);
     if *packing == Packing::default() {
@@ -132,11 +137,11 @@ fn unpacked(object: &PinnedObject, packing: &Packing) -> BoxStream<'static, Resu
     stream::try_unfold(state, |mut state| async move { Ok(state.next().await?.map(|piece| (piece, state))) }).boxed()
 }
 
-/// Text on its way.
+/// The state of a stream that transcodes decompressed bytes and skips leading lines.
 struct Reading {
     bytes: Pin<Box<dyn AsyncRead + Send>>,
     letters: Option<(&'static Encoding, encoding_rs::Decoder)>,
-    /// Lines that are still to be passed over.
+    /// The number of lines that remain to be skipped.
     skip: u32,
     file: PinnedFile,
     ended: bool,
@@ -164,7 +169,7 @@ impl Reading {
     fn failed(&self, error: io::Error) -> DataError {
         match error.downcast::<DataError>() {
             Ok(error) => error,
-            Err(error) => DataError::input(&self.file.location, format!("cannot be unpacked: {error}")),
+            Err(error) => DataError::input(&self.file.location, format!("cannot decompress the file: {error}")),
         }
     }
 
@@ -177,7 +182,7 @@ impl Reading {
             let name = encoding.name();
             return Err(DataError::input(
                 &self.file.location,
-                format!("there are bytes that are no letters in {name}; say another `encoding`"),
+                format!("the file contains bytes that are not valid {name}; set a different `encoding`"),
             ));
         }
         out.truncate(written);

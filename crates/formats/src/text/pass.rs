@@ -1,4 +1,4 @@
-//! The tasks that read the records of delimited files: type inference, and the check of declared types.
+//! Schema inference tasks that read the records of CSV files: type inference, and the check of declared types.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::schema_tasks::{FilePass, InputError, RangeSummary, SchemaTask, TaskRu
 use crate::stores::Stores;
 use crate::types::{self, ColumnSpec};
 
-/// The most blocks of one file that a worker decodes at the same time. Its other tasks need memory and cores too.
+/// The maximum number of blocks of one file that a worker decodes at the same time. Its other tasks need memory and
+/// cores too.
 const MAX_WORKER_BLOCKS: usize = 4;
 
 /// Infers the types of a table's columns.
@@ -40,14 +41,14 @@ pub(crate) struct CsvSummary {
     pub(super) records: Result<Option<Common>, InputError>,
 }
 
-/// The findings from the start of a file.
+/// The column names and warnings from the start of a file.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct CsvHeader {
     pub(super) names: Vec<String>,
     pub(super) warnings: Vec<String>,
     /// Whether a name contains a line break.
     pub(super) multiline: bool,
-    /// The warning about a first row that contradicts its partition folder.
+    /// The warning about a first row that contradicts its partition directory.
     pub(super) folder_warning: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Detects the compression, encoding, delimiter and header of delimited files from their first bytes.
+//! CSV sniffing: detects the compression, encoding, delimiter and header of each file from its first bytes.
 
 use async_trait::async_trait;
 use futures::TryStreamExt;
@@ -15,10 +15,11 @@ use crate::read_transform::{Compression, Packing};
 use crate::schema_tasks::{SchemaTask, TaskRunner};
 use crate::stores::Stores;
 
-/// The packing of each file and the options of the table, for the tables that this process opened last.
+/// A cache of the decoding of each file and the options of the table, for the tables that this process opened most
+/// recently.
 static DIALECTS: Kept<(Vec<Option<Packing>>, CsvOptions)> = Kept::new();
 
-/// The parts of a [`Packing`] that one file determines by itself.
+/// The parts of a [`FileDecoding`] that can be detected from one file alone.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct DetectedPacking {
     compression: Option<Compression>,
@@ -27,13 +28,13 @@ pub(crate) struct DetectedPacking {
 }
 
 impl DetectedPacking {
-    /// Detects the packing of a text file that has no delimiters.
+    /// Detects the compression and the encoding of a text file that is not CSV.
     pub(crate) async fn detect(stores: &Stores, file: &PinnedFile) -> Result<Self, DataError> {
         let (Packing { compression, encoding, .. }, _) = packing::look(&file.open(stores)?, &CsvOptions::default(), "").await?;
         Ok(Self { compression, encoding, skip: 0 })
     }
 
-    /// Returns the packing, or `None` for plain UTF-8 text.
+    /// Returns the decoding, or `None` for plain UTF-8 text.
     pub(crate) fn to_packing(&self) -> Option<Packing> {
         let (compression, encoding, skip) = (self.compression, self.encoding.clone(), self.skip);
         Some(Packing { compression, encoding, skip, ..Packing::default() }).filter(|packing| *packing != Packing::default())
@@ -93,7 +94,7 @@ impl SchemaTask for SniffTask {
     }
 }
 
-/// Sets the packing of each file, and returns the options completed with the detected delimiter and quote.
+/// Sets the decoding of each file, and returns the options completed with the detected delimiter and quote.
 pub(crate) async fn found_out(
     stores: &Stores,
     files: &mut [PinnedFile],
@@ -128,7 +129,7 @@ async fn sniff_files(
         let own = dialect.delimiter;
         // An empty file has no delimiter.
         if !dialect.is_empty && *delimiter.get_or_insert(own) != own {
-            let message = format!("fields are separated by {own:?}, in the files before by {:?}", delimiter.unwrap_or(','));
+            let message = format!("the delimiter of this file is {own:?}, but that of the preceding files is {:?}", delimiter.unwrap_or(','));
             return Err(DataError::input(&files[packings.len()].location, format!("{message}; {APART}")));
         }
         out.quote = out.quote.or(dialect.quote);

@@ -1,4 +1,6 @@
-//! From the text of a field to the value that people mean: one set of rules for guessing types and for reading.
+//! Value parsing for text formats: missing-value markers, locale-specific numbers, dates and times.
+//!
+//! Type inference and reading use the same rules, so every value can be parsed as the type that was inferred for it.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -11,20 +13,22 @@ use sheaf_job::{CsvOptions, DateOrder};
 
 use crate::vectors;
 
-/// The usual words for a value that is missing, in lower case.
+/// Common missing-value markers, in lower case.
 const MISSING: [&str; 16] =
     ["nan", "-nan", "na", "n/a", "#n/a", "#na", "<na>", "null", "(null)", "none", "nil", "missing", "\\n", "-", "?", "."];
 
-/// A value without the blanks around it, its numbers in plain signs; `None` where it says that there is none.
+/// Trims a value and normalizes the digits and separators of a number. Returns `None` if it is empty or a missing-value
+/// marker.
 pub(super) fn meant(value: &str) -> Option<Cow<'_, str>> {
     let value = value.trim();
-    // None of the words begins with a digit, and most values do.
+    // Fast path: no marker begins with a digit, and most values do.
     let may_miss = value.len() <= 9 && !value.starts_with(|c: char| c.is_ascii_digit());
     let is_missing = may_miss && MISSING.iter().any(|word| word.eq_ignore_ascii_case(value));
     (!value.is_empty() && !is_missing).then(|| if value.is_ascii() { joined(value) } else { in_ascii(value) })
 }
 
-/// Full-width digits and signs, and the minus sign of typesetters, as keyboards have them.
+/// Converts full-width digits and punctuation, the Unicode minus sign and special spaces to ASCII, if the result looks
+/// like a number or a date.
 fn in_ascii(value: &str) -> Cow<'_, str> {
     let plain = |c: char| match c {
         '\u{ff0b}'..='\u{ff0f}' | '\u{ff10}'..='\u{ff19}' => char::from_u32(u32::from(c) - 0xfee0).unwrap_or(c),
@@ -39,7 +43,8 @@ fn in_ascii(value: &str) -> Cow<'_, str> {
     }
 }
 
-/// `1 483,64` as `1483,64`. Without a fraction blanks may part the digits of a code.
+/// Removes spaces and apostrophes that separate thousands, so `1 483,64` becomes `1483,64`. A value without a fraction
+/// is unchanged, because it may be a code.
 fn joined(value: &str) -> Cow<'_, str> {
     if !value.contains([' ', '\'']) {
         return Cow::Borrowed(value);
@@ -53,7 +58,7 @@ fn joined(value: &str) -> Cow<'_, str> {
     if fits { Cow::Owned(value.replace([' ', '\''], "")) } else { Cow::Borrowed(value) }
 }
 
-/// A number without a fraction of zeros: `3` of `3.0`.
+/// Strips a fraction of zeros, so `3.0` becomes `3`.
 pub(super) fn whole(value: &str) -> &str {
     match value.split_once('.') {
         Some((digits, zeros)) if !zeros.is_empty() && zeros.bytes().all(|b| b == b'0') => digits,
@@ -61,18 +66,18 @@ pub(super) fn whole(value: &str) -> &str {
     }
 }
 
-/// How the commas and points of a number stand.
+/// The result of matching a value against a pair of thousands and decimal separators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Signs {
-    /// It is a number whose groups of digits this sign separates, and the other one its fraction.
+    /// Whether the value is a valid number with these separators.
     pub(super) fits: bool,
-    /// It cannot be one with the two signs exchanged.
+    /// Whether it would be invalid with the two separators swapped.
     pub(super) is_sure: bool,
-    /// It cannot be a list of whole numbers either.
+    /// Whether it also cannot be a comma-separated list of integers.
     pub(super) is_single: bool,
 }
 
-/// A number whose thousands `group` separates, and its fraction `point`.
+/// Matches a value against the thousands separator `group` and the decimal separator `point`.
 pub(super) fn signs(value: &str, group: char, point: char) -> Signs {
     let no = Signs { fits: false, is_sure: false, is_single: false };
     let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
@@ -93,16 +98,17 @@ pub(super) fn signs(value: &str, group: char, point: char) -> Signs {
     if !fits {
         return no;
     }
-    // `1,200` may have a group or a fraction; `1,2`, `1,200,300` and `1.200,5` may not.
+    // The comma in `1,200` may be either separator. `1,2`, `1,200,300` and `1.200,5` are unambiguous.
     let is_sure = count > 1
         || (count > 0 && fraction.is_some())
         || (count == 0 && fraction.is_some_and(|f| f.len() != 3 || first.len() > 3 || first == "0"));
-    // `1,200.5` is none, and `1,234,567` hardly is: numbers of a list that have three digits have them in its first place too.
+    // `1,200.5` is not a list, and `1,234,567` is unlikely to be one, because the first item of a list of three-digit
+    // numbers would have three digits too.
     let is_single = count > 0 && (fraction.is_some() || (count > 1 && first.len() < 3));
     Signs { fits, is_sure, is_single }
 }
 
-/// A number as it is written where points stand before fractions, and nothing between groups.
+/// Rewrites a number with a decimal point and without thousands separators.
 fn number<'a>(value: &'a str, options: &CsvOptions) -> Cow<'a, str> {
     let point = options.decimal.unwrap_or('.');
     let group = options.thousands.or_else(|| (point == ',').then_some('.'));
@@ -115,21 +121,22 @@ fn number<'a>(value: &'a str, options: &CsvOptions) -> Cow<'a, str> {
     }
 }
 
-/// What a date says: by which order of its parts it can be read, and whether a time follows.
+/// A parsed date with an optional time, and the orders of day and month in which it is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Moment<'a> {
     parts: [u32; 3],
-    /// It begins with the year.
+    /// Whether it begins with the year.
     pub(super) is_plain: bool,
-    /// It can be read with the day first.
+    /// Whether it can be read with the day first.
     pub(super) dmy: bool,
-    /// It can be read with the month first.
+    /// Whether it can be read with the month first.
     pub(super) mdy: bool,
-    /// Hours and what follows.
+    /// The time of day, with its offset if it has one.
     pub(super) time: Option<&'a str>,
 }
 
-/// Three numbers with the same sign between them, one of them a year of four digits, and perhaps a time.
+/// Parses a date of three numbers with the same separator, of which the first or last is a four-digit year. A time may
+/// follow.
 pub(super) fn moment(value: &str) -> Option<Moment<'_>> {
     if !value.as_bytes().first()?.is_ascii_digit() || value.len() > 40 {
         return None;
@@ -153,7 +160,7 @@ pub(super) fn moment(value: &str) -> Option<Moment<'_>> {
     let [a, b, c] = parts;
     let (is_plain, dmy, mdy) = match widths {
         [4, 1..=2, 1..=2] => (is(a, b, c), is(a, b, c), is(a, b, c)),
-        // Nobody writes the month first with points.
+        // Dates with dots are never written month-first.
         [1..=2, 1..=2, 4] => (false, is(c, b, a), sign != '.' && is(c, a, b)),
         _ => return None,
     };
@@ -161,14 +168,14 @@ pub(super) fn moment(value: &str) -> Option<Moment<'_>> {
 }
 
 impl Moment<'_> {
-    /// As ISO 8601 has it; `None` where the order of its parts is not known, or another one.
+    /// Formats the value as ISO 8601. Returns `None` if it is ambiguous without an order, or invalid in the given one.
     pub(super) fn iso(&self, order: Option<DateOrder>) -> Option<String> {
         let [a, b, c] = self.parts;
         let [year, month, day] = match order {
             _ if self.is_plain => [a, b, c],
             Some(DateOrder::Dmy) if self.dmy => [c, b, a],
             Some(DateOrder::Mdy) if self.mdy => [c, a, b],
-            // Only one is possible.
+            // Only one order gives a valid date.
             None if self.dmy && !self.mdy => [c, b, a],
             None if self.mdy && !self.dmy => [c, a, b],
             _ => return None,
@@ -178,7 +185,8 @@ impl Moment<'_> {
     }
 }
 
-/// `9:30`, `09:30:15.5`, `9:30 PM`, with an offset or without, as `HH:MM:SS…`.
+/// Normalizes a time such as `9:30`, `09:30:15.5` or `9:30 PM` to `HH:MM:SS`, followed by its fraction and UTC offset
+/// if it has them.
 fn clock(time: &str) -> Option<String> {
     let upper = time.to_ascii_uppercase();
     let (rest, half) = match (upper.strip_suffix("AM"), upper.strip_suffix("PM")) {
@@ -209,7 +217,7 @@ fn clock(time: &str) -> Option<String> {
     Some(format!("{hour:02}:{minute:02}:{whole}{point}{fraction}{offset}"))
 }
 
-/// `+02`, `+0200`, `+02:00` as `+02:00`.
+/// Normalizes a UTC offset such as `+02`, `+0200` or `+02:00` to `+02:00`.
 fn plain_offset(offset: &str) -> Option<String> {
     let (sign, digits) = offset.split_at_checked(1).filter(|(sign, _)| matches!(*sign, "+" | "-"))?;
     let digits = digits.replace(':', "");
@@ -217,7 +225,7 @@ fn plain_offset(offset: &str) -> Option<String> {
     fits.then(|| format!("{sign}{}:{}", &digits[..2], digits.get(2..).filter(|m| !m.is_empty()).unwrap_or("00")))
 }
 
-/// What is left of a value once blanks and words for "missing" are gone, in the form that Arrow reads; `None`: it is missing.
+/// Rewrites a value in the form that Arrow's cast accepts for the type `to`. Returns `None` if the value is missing.
 fn plain<'a>(value: &'a str, to: &DataType, options: &CsvOptions) -> Option<Cow<'a, str>> {
     let value = if options.lenient { meant(value)? } else { Cow::Borrowed(value) };
     let new = match to {
@@ -235,22 +243,23 @@ fn plain<'a>(value: &'a str, to: &DataType, options: &CsvOptions) -> Option<Cow<
     Some(new.map_or(value, Cow::Owned))
 }
 
-/// A value that is not of its column's type.
+/// A value that cannot be parsed as its column's type.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Misfit {
-    /// Its place.
+    /// The row index in the batch.
     pub(super) row: usize,
-    /// What it is.
+    /// The original string.
     pub(super) value: String,
 }
 
-/// Texts as values of a type. Those that stand for null are null.
+/// Parses strings as values of the type `to`. Null markers become null.
 pub(super) fn read(texts: &ArrayRef, to: &DataType, options: &CsvOptions) -> Result<Result<ArrayRef, Misfit>, ArrowError> {
     let texts = nulls(texts, &options.null);
     if *to == DataType::Utf8 {
         return Ok(Ok(texts));
     }
     let numbers = to.is_numeric() && (options.decimal.is_some_and(|point| point != '.') || options.thousands.is_some());
+    // Fast path: use Arrow's cast directly if it accepts every value and no value needs normalizing.
     let typed = convert(&texts, to)?;
     if !numbers && typed.null_count() == texts.null_count() && !(options.lenient && has_nan(&typed)) {
         return Ok(Ok(typed));
@@ -265,7 +274,7 @@ pub(super) fn read(texts: &ArrayRef, to: &DataType, options: &CsvOptions) -> Res
     Ok(Err(Misfit { row, value: texts.as_string::<i32>().value(row).to_owned() }))
 }
 
-/// Whether some float is no number: text means that a value is missing.
+/// Returns whether any float is NaN. In text, `NaN` marks a missing value and must become null.
 fn has_nan(values: &ArrayRef) -> bool {
     match values.data_type() {
         DataType::Float32 => values.as_primitive::<Float32Type>().values().iter().any(|value| value.is_nan()),
@@ -274,7 +283,7 @@ fn has_nan(values: &ArrayRef) -> bool {
     }
 }
 
-/// The same with nulls for the texts that say so.
+/// Replaces the strings that equal one of the null markers with nulls.
 pub(super) fn nulls(texts: &ArrayRef, null: &[String]) -> ArrayRef {
     if null.is_empty() {
         return Arc::clone(texts);
@@ -283,11 +292,11 @@ pub(super) fn nulls(texts: &ArrayRef, null: &[String]) -> ArrayRef {
     Arc::new(texts.as_string::<i32>().iter().map(|value| value.filter(is_value)).collect::<StringArray>())
 }
 
-/// Text to a type; what does not fit becomes null.
+/// Casts strings to a type. Values that cannot be parsed become null.
 fn convert(texts: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let options = CastOptions { safe: true, ..Default::default() };
     match to {
-        // Without an offset a time is UTC.
+        // A timestamp without an offset is UTC.
         DataType::Timestamp(unit, Some(_)) => {
             let plain = cast_with_options(texts, &DataType::Timestamp(*unit, None), &options)?;
             cast_with_options(&plain, to, &options)

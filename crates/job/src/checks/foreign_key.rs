@@ -1,4 +1,4 @@
-//! `foreign_key`: every value stands in another table.
+//! The `foreign_key` check: referential integrity against another table.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -8,11 +8,11 @@ use crate::features::step::as_written;
 
 pub const KIND: Kind = Kind {
     name: "foreign_key",
-    doc: "the values of these columns stand together in a row of another table; null passes",
+    doc: "every combination of values in these columns exists in another table; nulls are ignored",
     keys: &[
         COLUMNS,
-        row("to", Range::Text("a table"), Unsaid::Needed, "the table that has them").same(&["references"]),
-        row("key", Range::Columns, Unsaid::Depends("the same names"), "its columns, in this order")
+        row("to", Range::Text("a table"), Unsaid::Needed, "the referenced table").same(&["references"]),
+        row("key", Range::Columns, Unsaid::Depends("same as `columns`"), "the referenced columns, in the same order as `columns`")
             .same(&["field", "to_columns"]),
     ],
     same: &["references", "relationships"],
@@ -38,7 +38,7 @@ impl ForeignKey {
         self.columns.iter().zip(self.key.as_ref().unwrap_or(&self.columns))
     }
 
-    /// The rows that refer to nothing.
+    /// Returns a query for the rows that have no match in the referenced table.
     fn query(&self, table: &str) -> String {
         let known: Vec<String> = self.columns.iter().map(|column| format!("child.{} IS NOT NULL", quoted(column))).collect();
         let same: Vec<String> =
@@ -57,7 +57,7 @@ impl Arguments for ForeignKey {
     fn plan(self, scope: &mut Scope<'_>) -> Plan {
         if self.pairs().count() != self.key.as_ref().unwrap_or(&self.columns).len() || self.pairs().count() != self.columns.len()
         {
-            scope.error("`columns` and `key` are not as many", "name the column of the other table for each");
+            scope.error("`columns` and `key` have different lengths", "list one column of the referenced table in `key` for each entry in `columns`");
         }
         let names = self.columns.iter().map(|column| format!("`{column}`")).collect::<Vec<_>>().join(", ");
         Plan::new(Asks::Rows(vec![(String::new(), Test::Row)]), move |counted| Verdict {

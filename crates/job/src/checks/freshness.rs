@@ -1,4 +1,4 @@
-//! `freshness`: the newest row is not old.
+//! The `freshness` check: the most recent row must not exceed a maximum age.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -10,10 +10,10 @@ use crate::length::Length;
 
 pub const KIND: Kind = Kind {
     name: "freshness",
-    doc: "the newest time of a column is not long ago, as the clock stood when the job was submitted",
+    doc: "the latest timestamp in a column is recent enough, relative to the time the job was submitted",
     keys: &[
-        row("column", Range::Text("a column"), Unsaid::Needed, "the column of times or dates").same(&["loaded_at_field"]),
-        row("within", Range::Text("a stretch of time: 2d, 12h"), Unsaid::Needed, "how long ago it may be").same(&["max_age"]),
+        row("column", Range::Text("a column"), Unsaid::Needed, "the timestamp or date column").same(&["loaded_at_field"]),
+        row("within", Range::Text("a duration, such as 2d or 12h"), Unsaid::Needed, "maximum age of the latest timestamp").same(&["max_age"]),
     ],
     same: &["recency", "fresh"],
     keep,
@@ -27,7 +27,7 @@ pub const KIND: Kind = Kind {
 fn keep(written: Written) -> Result<Value, Refusal> {
     match written.get("within").and_then(Value::as_str).and_then(Length::read) {
         Some(_) => Ok(Value::Object(written)),
-        None => Err(("within", "`within` is no stretch of time", "write `2d`, `12h` or `30min`")),
+        None => Err(("within", "`within` is not a valid duration", "use a duration such as `2d`, `12h` or `30min`")),
     }
 }
 
@@ -39,7 +39,7 @@ struct Freshness {
 }
 
 impl Freshness {
-    /// The newest time where it is too long ago, or where there is none.
+    /// Returns a query that produces one row if the latest timestamp is too old or missing, and no rows otherwise.
     fn query(&self, table: &str) -> String {
         let (newest, within) = (format!("max({})", quoted(&self.column)), Length::read(&self.within));
         let within = within.map(|length| length.sql).unwrap_or_default();
@@ -54,7 +54,7 @@ impl Arguments for Freshness {
     fn plan(self, _: &mut Scope<'_>) -> Plan {
         Plan::new(Asks::Rows(vec![(String::new(), Test::Row)]), move |counted| Verdict {
             violations: counted.rows,
-            message: format!("the newest `{}` is more than {} ago", self.column, self.within),
+            message: format!("the latest `{}` is more than {} old", self.column, self.within),
         })
     }
 }

@@ -1,4 +1,4 @@
-//! `length`: texts of so many characters.
+//! The `length` check: string lengths must be within bounds.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -8,11 +8,11 @@ use crate::features::Type;
 
 pub const KIND: Kind = Kind {
     name: "length",
-    doc: "every text has so many characters; null passes",
+    doc: "the length of every string is within the bounds; nulls are ignored",
     keys: &[
         COLUMNS,
-        row("min", Range::Whole(0, u32::MAX as u64), Unsaid::Depends("none"), "the fewest"),
-        row("max", Range::Whole(0, u32::MAX as u64), Unsaid::Depends("none"), "the most"),
+        row("min", Range::Whole(0, u32::MAX as u64), Unsaid::Depends("none"), "minimum number of characters"),
+        row("max", Range::Whole(0, u32::MAX as u64), Unsaid::Depends("none"), "maximum number of characters"),
     ],
     same: &["expect_column_value_lengths_to_be_between"],
     keep: bounded,
@@ -31,7 +31,7 @@ struct Length {
 impl Arguments for Length {
     fn plan(self, scope: &mut Scope<'_>) -> Plan {
         let Length { columns, min, max } = self;
-        let columns = scope.columns(&columns, |ty| ty == Type::Text, "text");
+        let columns = scope.columns(&columns, |ty| ty == Type::Text, "string columns");
         let (least, most) = (min.unwrap_or(0), max.unwrap_or(i64::MAX as u64));
         let test = |column: &String| Test::True(format!("character_length({}) NOT BETWEEN {least} AND {most}", quoted(column)));
         let allowed = bounds(min.map(|m| m.to_string()), max.map(|m| m.to_string()));

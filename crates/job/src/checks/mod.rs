@@ -1,5 +1,7 @@
-//! Checks: named predicates over the rows of a table. A kind is a file and a line: it says what breaks a row, and what the
-//! counts come to. Pure: whoever has rows counts.
+//! Data quality checks: named predicates over the rows of a table.
+//!
+//! Each kind of check is one file plus one entry in [`KINDS`]. It defines which rows to count and how to turn the
+//! counts into a verdict. This module does not read data; the caller does the counting.
 
 mod foreign_key;
 mod freshness;
@@ -44,61 +46,61 @@ pub const KINDS: &[Kind] = &[
     no_look_ahead::KIND,
 ];
 
-/// A kind of check as people write it, and what becomes of it.
+/// The definition of a kind of check: its syntax in job files and its planning function.
 pub struct Kind {
     /// Name in job files.
     pub name: &'static str,
-    /// When it holds.
+    /// User-facing description of the condition under which the check passes.
     pub doc: &'static str,
-    /// What it takes. Where nothing but the first must be said, that alone will do.
+    /// Parameters. If only the first one is required, its value may be given without the key.
     pub keys: &'static [Key],
-    /// What other tools call it: taken for it, with a note.
+    /// Names that other tools use for this check. They are accepted with a note.
     pub same: &'static [&'static str],
-    /// Makes of what was written what a job keeps.
+    /// Validates the parsed arguments and converts them to the form stored in the job.
     pub keep: fn(Written) -> Result<Value, Refusal>,
-    /// Which rows it is about, with the table that the check names.
+    /// Returns the rows to check, given the arguments and the check's `table`.
     pub about: fn(&Value, Option<&str>) -> About,
-    /// Says what is counted, and notes every error: [`planned`] of its arguments.
+    /// Plans the counts and records all errors. This is [`plan_check`] for the check's argument type.
     pub plan: fn(&Value, &mut Scope<'_>) -> Result<Plan, serde_json::Error>,
 }
 
 impl fmt::Debug for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Kind").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("CheckDefinition").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-/// Which rows a check is about.
+/// The rows that a check runs on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum About {
     /// Prepared rows, or those of the table that the check names.
     Rows,
-    /// Those that this query gives; it may read `prepared` and every table.
+    /// The result of this query, which may read `prepared` and any table.
     Query(String),
-    /// Prepared rows beside what they would have been at earlier dates.
+    /// The prepared rows, compared with their values as of earlier dates.
     Past(no_look_ahead::Past),
 }
 
-/// What queries of checks call the prepared rows.
+/// The table name under which check queries see the prepared rows.
 pub const PREPARED: &str = "prepared";
 
-/// The columns of a check; the first key of most.
-pub const COLUMNS: Key = row("columns", Range::Columns, Unsaid::Needed, "names, `*`, `prefix_*` and `-name`").same(&["column"]);
+/// The `columns` parameter, which is the first parameter of most checks.
+pub const COLUMNS: Key = row("columns", Range::Columns, Unsaid::Needed, "column names or patterns: `*`, `prefix_*`, and `-name` to exclude a column").same(&["column"]);
 
-/// The kind of a name, ours or another tool's.
+/// Looks up a kind of check by name or alias.
 pub fn called(name: &str) -> Option<&'static Kind> {
     KINDS.iter().find(|kind| kind.name == name || kind.same.contains(&name))
 }
 
-/// What makes a row count.
+/// A predicate that selects the rows to count.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Test {
-    /// It is there.
+    /// Matches every row.
     Row,
-    /// The column is null (NaN is a value here).
+    /// The column is null. NaN does not count as null.
     Null(String),
-    /// The number is below `min`, above `max` or NaN; nulls do not count.
+    /// The value is below `min`, above `max` or NaN. Nulls do not match.
     Outside {
         /// The column.
         column: String,
@@ -107,54 +109,56 @@ pub enum Test {
         /// Largest allowed value.
         max: Option<f64>,
     },
-    /// This row-wise SQL condition is true.
+    /// This row-wise SQL predicate is true.
     True(String),
 }
 
-/// What is counted for a check.
+/// The counts that a check needs.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Asks {
-    /// Rows that break it, column by column; a condition over several has no name.
+    /// Counts the rows that match each predicate, labeled by column. The label is empty if the predicate is not about a
+    /// single column.
     Rows(Vec<(String, Test)>),
-    /// Rows that agree in all these columns with one before them.
+    /// Counts the rows that duplicate an earlier row in all of these columns.
     Repeated(Vec<String>),
 }
 
-/// The counts: rows that were looked at, and those that break the check, in the order of what was asked.
+/// The result of counting for one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Counted {
-    /// Rows.
+    /// Number of rows checked.
     pub rows: u64,
-    /// Broken ones.
+    /// Number of violating rows for each requested count, in order.
     pub broken: Vec<u64>,
 }
 
-/// What counts come to. The check holds where nothing violates it.
+/// The outcome of a check. The check passes if there are no violations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// Values that break it.
+    /// Number of violations.
     pub violations: u64,
-    /// What is wrong, for people.
+    /// User-facing description of the failure.
     pub message: String,
 }
 
 type Judge = dyn Fn(&Counted) -> Verdict + Send + Sync;
 
-/// A check over known columns.
+/// A check whose columns have been resolved.
 #[derive(Clone)]
 pub struct Plan {
-    /// What is counted.
+    /// The counts to compute.
     pub asks: Asks,
     judge: Arc<Judge>,
 }
 
 impl Plan {
-    /// Counts, and what is made of them.
+    /// Creates a plan from the counts to compute and a function that evaluates them.
     pub fn new(asks: Asks, judge: impl Fn(&Counted) -> Verdict + Send + Sync + 'static) -> Self {
         Self { asks, judge: Arc::new(judge) }
     }
 
-    /// A test of each column; `say` tells of a column that breaks it in so many of so many rows.
+    /// Creates a plan that applies a predicate to each column. `describe` formats the message for a failing column from
+    /// its name, its number of violations and the total number of rows.
     pub fn each(
         columns: &[String],
         test: impl Fn(&String) -> Test,
@@ -169,52 +173,53 @@ impl Plan {
         })
     }
 
-    /// What the counts come to.
+    /// Evaluates the counts.
     pub fn judge(&self, counted: &Counted) -> Verdict {
         (self.judge)(counted)
     }
 }
 
-/// The columns that a check is about, and what is wrong with it.
+/// The context for planning a check: the available columns and the errors found so far.
 pub struct Scope<'a> {
     /// Columns of the table.
     pub frame: &'a Frame,
-    /// Plans conditions.
+    /// Planner for SQL predicates.
     pub sql: &'a dyn Sql,
-    /// Parameters of the job, which conditions may use.
+    /// Job parameters, which predicates may use.
     pub params: &'a BTreeMap<String, Param>,
     /// Columns with a role.
     pub beside: Vec<String>,
-    /// Place of the check: `checks[2].range`.
+    /// Key path of the check, such as `checks[2].range`.
     pub path: String,
-    /// Every error so far.
+    /// All errors found so far.
     pub errors: Vec<JobError>,
 }
 
 impl Scope<'_> {
-    /// Names of the columns that patterns mean; a named one that does not fit is an error.
+    /// Resolves patterns to column names. Records an error for each explicitly named column of an unsupported type.
+    /// `expected` describes the supported types.
     pub fn columns(&mut self, patterns: &[String], fits: impl Fn(Type) -> bool, takes: &str) -> Vec<String> {
         let fits = |col: &Col| col.ty().is_some_and(&fits);
         let mut selected = self.frame.select(&self.path, patterns, fits, takes);
         self.errors.append(&mut selected.errors);
         for col in selected.picked.iter().filter_map(|name| self.frame.get(name)).filter(|col| !fits(col)) {
-            let message = format!("column `{}` is {}; this check takes {takes}", col.name, col.kind.name());
+            let message = format!("column `{}` is {}, but this check requires {takes}", col.name, col.kind.name());
             self.errors.push(JobError::at(&self.path, message).hint("cast it in `prepare`, or remove it from the check"));
         }
         selected.picked
     }
 
-    /// Notes an error.
+    /// Records an error.
     pub fn error(&mut self, message: impl Into<String>, hint: impl Into<String>) {
         self.errors.push(JobError::at(&self.path, message).hint(hint));
     }
 
-    /// Notes it if a text is no row-wise SQL condition over these columns.
+    /// Records an error unless `text` is a row-wise SQL predicate over the available columns.
     pub fn condition(&mut self, text: &str) {
         match self.sql.plan(&self.path, text, &self.frame.inputs(), self.params) {
             Ok(planned) if planned.ty == Type::Bool => {}
             Ok(planned) => {
-                let message = format!("`{text}` is {}, not a condition", planned.ty.name());
+                let message = format!("`{text}` has type {}, but a boolean condition is required", planned.ty.name());
                 self.error(message, "write a comparison, for example amount > 0");
             }
             Err(error) => self.errors.push(error),
@@ -222,54 +227,55 @@ impl Scope<'_> {
     }
 }
 
-/// The arguments of a kind in its own type.
+/// The typed arguments of a check.
 trait Arguments: DeserializeOwned {
     fn plan(self, scope: &mut Scope<'_>) -> Plan;
 }
 
-/// What most kinds are about.
+/// Returns [`CheckInput::Rows`], which is the input of most checks.
 fn its_rows(_: &Value, _: Option<&str>) -> About {
     About::Rows
 }
 
+/// Deserializes the arguments as `A` and plans the check.
 fn planned<A: Arguments>(args: &Value, scope: &mut Scope<'_>) -> Result<Plan, serde_json::Error> {
     Ok(A::deserialize(args)?.plan(scope))
 }
 
-/// Arguments of kinds that take columns and nothing else.
+/// Arguments of checks whose only parameter is `columns`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Columns {
     columns: Vec<String>,
 }
 
-/// Least and greatest value, both allowed.
+/// The `min` parameter. Both `min` and `max` are inclusive.
 const MIN: Key = row(
     "min",
     Range::Number(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded),
     Unsaid::Depends("none"),
-    "the least that is allowed",
+    "minimum allowed value",
 )
 .same(&["min_value", "ge"]);
 const MAX: Key = row(
     "max",
     Range::Number(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded),
     Unsaid::Depends("none"),
-    "the most that is allowed",
+    "maximum allowed value",
 )
 .same(&["max_value", "le"]);
 
-/// Refuses bounds that are not there or are crossed.
+/// Rejects arguments that have no bound, or whose `min` exceeds `max`.
 fn bounded(written: Written) -> Result<Value, Refusal> {
     let bound = |key: &str| written.get(key).and_then(Value::as_f64);
     match (bound("min"), bound("max")) {
-        (None, None) => Err(("min", "the check has no bound", "give `min`, `max` or both")),
-        (Some(min), Some(max)) if min > max => Err(("min", "`min` is above `max`", "change places")),
+        (None, None) => Err(("min", "the check requires at least one bound", "set `min`, `max` or both")),
+        (Some(min), Some(max)) if min > max => Err(("min", "`min` is greater than `max`", "swap the two values")),
         _ => Ok(Value::Object(written)),
     }
 }
 
-/// Bounds in words.
+/// Formats bounds for a message, such as "between 1 and 5".
 fn bounds(min: Option<String>, max: Option<String>) -> String {
     match (min, max) {
         (Some(min), Some(max)) => format!("between {min} and {max}"),
@@ -279,12 +285,12 @@ fn bounds(min: Option<String>, max: Option<String>) -> String {
     }
 }
 
-/// A column in SQL.
+/// Quotes a SQL identifier.
 fn quoted(column: &str) -> String {
     format!("\"{}\"", column.replace('"', "\"\""))
 }
 
-/// A text in SQL.
+/// Quotes a SQL string literal.
 fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }

@@ -1,5 +1,8 @@
-//! `no_look_ahead`: no feature knows what came later. Prepared rows are made again from tables as they stood at some dates: a value that is another
-//! with all data has seen the future. Sums are exact here, so that nothing else makes a difference.
+//! The `no_look_ahead` check: detects data leakage from the future (point-in-time correctness).
+//!
+//! The check recomputes the prepared rows from the tables as of several cutoff dates. A feature whose value differs
+//! from the one computed on all data depends on future rows. Floating-point sums are exact, so rounding cannot cause a
+//! difference.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -12,22 +15,22 @@ use crate::features::step::as_written;
 use crate::history::{self, HistorySpec};
 use crate::{Job, JobError, Table};
 
-/// What the check is called.
+/// Name of the check in job files.
 pub const NAME: &str = "no_look_ahead";
 
-/// The same from what was known at a date.
+/// Name of the flag column that marks rows computed as of a cutoff date. Also the prefix of the per-date views.
 const KNOWN: &str = "__known";
 
 pub(super) const KIND: Kind = Kind {
     name: NAME,
-    doc: "no feature of a row changes with what came after the row's time, as the `time` of tables has it",
+    doc: "no feature depends on data from after its row's timestamp, according to each table's `time` column",
     keys: &[
-        row("dates", Range::Whole(0, 100), Unsaid::Is("2"), "how many dates are looked at; 0: none"),
+        row("dates", Range::Whole(0, 100), Unsaid::Is("2"), "number of cutoff dates to test; 0 disables the check"),
         row(
             "time",
             Range::Text("a column"),
             Unsaid::Depends("`columns.time`, or the `time` of a table"),
-            "the prepared column with a row's time",
+            "the prepared column that holds each row's timestamp",
         ),
     ],
     same: &["no_leakage", "point_in_time"],
@@ -36,20 +39,20 @@ pub(super) const KIND: Kind = Kind {
     plan: planned::<Past>,
 };
 
-/// What is looked at.
+/// Arguments of the `no_look_ahead` check.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Past {
-    /// How many dates.
+    /// Number of cutoff dates to test.
     pub dates: u32,
     time: Option<String>,
 }
 
 impl Past {
-    /// The prepared column that says when a row is.
+    /// Returns the name of the prepared column that holds each row's timestamp.
     ///
     /// # Errors
-    /// There is none, or several may be it.
+    /// Fails if there is no such column, if it is ambiguous, or if it is not a date or timestamp.
     pub fn time<'a>(&'a self, job: &'a Job, columns: &[(String, Type)]) -> Result<&'a str, JobError> {
         let there = |name: &str| columns.iter().any(|(column, _)| column == name);
         let said = self.time.as_ref().or(job.columns.time.as_ref());
@@ -64,35 +67,38 @@ impl Past {
         match found.as_slice() {
             [name] if is_time(name) => Ok(name),
             [name] => {
-                let message = format!("`{name}` says when a row is, and is no date or time");
-                Err(JobError::at("columns.time", message).hint("make one in `prepare`: CAST(… AS TIMESTAMP)"))
+                let message = format!("time column `{name}` is not a date or timestamp");
+                Err(JobError::at("columns.time", message).hint("cast it in `prepare`: CAST(… AS TIMESTAMP)"))
             }
             _ => {
                 let message = match said {
-                    Some(name) => format!("`{name}`, which says when a row is, is not in the prepared rows"),
-                    None => "nothing says when a prepared row is".to_owned(),
+                    Some(name) => format!("time column `{name}` is not in the prepared rows"),
+                    None => "cannot determine the time column of the prepared rows".to_owned(),
                 };
                 let hint =
-                    "keep the column in `prepare` and name it, `columns: {time: …}`; `- {no_look_ahead: 0}` looks at nothing";
+                    "select the column in `prepare` and set `columns: {time: …}`, or disable the check with `- {no_look_ahead: 0}`";
                 Err(JobError::at("columns.time", message).hint(hint))
             }
         }
     }
 
-    /// Tables and a query for the rows of which some columns changed: keys, time, and each feature with its value then and now where these differ.
-    /// `dates` are nanoseconds since 1970.
+    /// Builds the tables and the query that compare each row as of its cutoff date with the same row computed on all
+    /// data.
+    ///
+    /// The query returns the key, the time and one string column per feature. That column shows both values if they
+    /// differ, and is null otherwise. `dates` are in nanoseconds since the Unix epoch.
     ///
     /// # Errors
-    /// Rows have no key or time, or no table says when its rows were known.
+    /// Fails if the rows have no key or time column, or if no table has a `time` column.
     pub fn question(&self, job: &Job, columns: &[(String, Type)], dates: &[i64]) -> Result<(Vec<Table>, String), JobError> {
         let time = self.time(job, columns)?;
         if job.columns.key.is_empty() {
-            let error = JobError::at("columns.key", format!("`{NAME}` compares rows by their key, and there is none"));
-            return Err(error.hint("name the columns that tell rows apart: `columns: {key: [customer_id, as_of]}`"));
+            let error = JobError::at("columns.key", format!("`{NAME}` compares rows by key, but no key column is set"));
+            return Err(error.hint("list the columns that identify a row: `columns: {key: [customer_id, as_of]}`"));
         }
         if job.tables.iter().all(|table| table.time.is_none()) {
-            let error = JobError::at("tables", "no table says when its rows were known");
-            return Err(error.hint("name the column: `tables: {payments: {path: …, time: paid_on}}`"));
+            let error = JobError::at("tables", "no table has a `time` column that records when its rows became known");
+            return Err(error.hint("set the column: `tables: {payments: {path: …, time: paid_on}}`"));
         }
         let roles = &job.columns;
         let beside = [&roles.target, &roles.time, &roles.group, &roles.query, &roles.weight, &roles.offset];
@@ -105,7 +111,7 @@ impl Past {
         if !roles.key.iter().any(|name| name == time) {
             by.push(quoted(time));
         }
-        // In a history, a row with a date stands at the start of that day in the section's time zone.
+        // In a `history` section, a date means the start of that day in the section's time zone.
         let has_dates = columns.iter().any(|(name, ty)| name == time && *ty == Type::Date);
         let view = job.tables.iter().find(|table| table.name == history::NAME).and_then(|table| table.sql.as_deref());
         let spec = view.filter(|_| has_dates).map(HistorySpec::from_view).transpose()?.flatten();
@@ -124,7 +130,7 @@ impl Past {
         dates.dedup();
         let newest = dates.first().map_or("false".to_owned(), |date| format!("{time} <= {}", instant(*date)));
         let mut parts = vec![rows(PREPARED, newest, false)];
-        // From the newest to the oldest: each cut is made of the one before.
+        // Go from the newest date to the oldest, because each cutoff filters the tables of the previous one.
         for (at, date) in dates.iter().enumerate() {
             let cutoff = instant(spec.as_ref().map_or(*date, |spec| spec.find_cutoff(*date)));
             for table in &job.tables {
@@ -146,6 +152,7 @@ impl Past {
             let older = dates.get(at + 1).map(|older| format!(" AND {time} > {}", instant(*older))).unwrap_or_default();
             parts.push(rows(&view, format!("{time} <= {}{older}", instant(*date)), true));
         }
+        // Group the two versions of each row, and show both values of every feature that differs.
         let changed = features.iter().map(|name| {
             let (then, now) = (format!("max({name}) FILTER (WHERE {KNOWN})"), format!("max({name}) FILTER (WHERE NOT {KNOWN})"));
             let text = |value: &str| format!("coalesce(CAST({value} AS VARCHAR), 'null')");
@@ -166,7 +173,8 @@ fn instant(ns: i64) -> String {
 
 impl Arguments for Past {
     fn plan(self, scope: &mut Scope<'_>) -> Plan {
-        // What changed is text; keys and the time may be, too.
+        // The comparison query returns each feature as a string column. Key and time columns may be strings too, so
+        // exclude them.
         let is_feature = |col: &&Col| {
             col.ty() == Some(Type::Text) && !scope.beside.contains(&col.name) && self.time.as_ref() != Some(&col.name)
         };
@@ -176,14 +184,14 @@ impl Arguments for Past {
             let seen = features.iter().zip(&counted.broken).filter(|(_, rows)| **rows > 0);
             let words = seen.clone().map(|(name, rows)| {
                 let share = 100.0 * *rows as f64 / counted.rows.max(1) as f64;
-                format!("`{name}` has seen the future in {rows} of {} rows ({share:.2} %)", counted.rows)
+                format!("`{name}` depends on future data in {rows} of {} rows ({share:.2} %)", counted.rows)
             });
             Verdict { violations: seen.clone().map(|(_, rows)| rows).sum(), message: words.collect::<Vec<_>>().join("; ") }
         })
     }
 }
 
-/// Whether a check as it is stored is one of these that looks at no date.
+/// Returns whether the stored arguments disable the check (`dates: 0`).
 pub fn is_off(args: &Value) -> bool {
     args["dates"] == 0
 }

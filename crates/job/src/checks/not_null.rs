@@ -1,4 +1,4 @@
-//! `not_null`: every row has a value.
+//! The `not_null` check: columns must not contain nulls.
 
 use super::{Arguments, COLUMNS, Columns, Kind, Plan, Scope, Test, its_rows, planned};
 use crate::features::step::as_written;
@@ -15,7 +15,7 @@ pub const KIND: Kind = Kind {
 
 impl Arguments for Columns {
     fn plan(self, scope: &mut Scope<'_>) -> Plan {
-        let columns = scope.columns(&self.columns, |_| true, "plain columns");
+        let columns = scope.columns(&self.columns, |_| true, "columns of a supported type");
         let say = |column: &str, broken, rows| format!("`{column}` has {broken} nulls in {rows} rows");
         Plan::each(&columns, |column| Test::Null(column.clone()), say)
     }

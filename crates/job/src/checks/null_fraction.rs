@@ -1,4 +1,4 @@
-//! `null_fraction`: few enough rows lack a value.
+//! The `null_fraction` check: limits the fraction of nulls in each column.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{PART, Unsaid, row};
@@ -8,8 +8,8 @@ use crate::features::step::as_written;
 
 pub const KIND: Kind = Kind {
     name: "null_fraction",
-    doc: "of no column more than a share of the values is null",
-    keys: &[COLUMNS, row("max", PART, Unsaid::Needed, "the greatest share that is allowed")],
+    doc: "the fraction of nulls in each column does not exceed a maximum",
+    keys: &[COLUMNS, row("max", PART, Unsaid::Needed, "maximum allowed fraction of nulls")],
     same: &["missing_fraction"],
     keep: as_written,
     about: its_rows,
@@ -25,7 +25,7 @@ struct NullFraction {
 
 impl Arguments for NullFraction {
     fn plan(self, scope: &mut Scope<'_>) -> Plan {
-        let (columns, max) = (scope.columns(&self.columns, |_| true, "plain columns"), self.max);
+        let (columns, max) = (scope.columns(&self.columns, |_| true, "columns of a supported type"), self.max);
         let asks = columns.iter().map(|column| (column.clone(), Test::Null(column.clone()))).collect();
         Plan::new(Asks::Rows(asks), move |counted| {
             let share = |nulls: u64| nulls as f64 / counted.rows.max(1) as f64;

@@ -1,4 +1,4 @@
-//! `range`: numbers within bounds.
+//! The `range` check: numeric values must be within bounds.
 
 use serde::Deserialize;
 
@@ -7,7 +7,7 @@ use crate::features::Type;
 
 pub const KIND: Kind = Kind {
     name: "range",
-    doc: "all numbers lie within the bounds, ends included; null passes, NaN does not",
+    doc: "every value is within the bounds (inclusive); nulls are ignored, and NaN fails",
     keys: &[COLUMNS, MIN, MAX],
     same: &["between", "expect_column_values_to_be_between"],
     keep: bounded,
@@ -26,7 +26,7 @@ struct Within {
 impl Arguments for Within {
     fn plan(self, scope: &mut Scope<'_>) -> Plan {
         let Within { columns, min, max } = self;
-        let columns = scope.columns(&columns, Type::is_number, "numbers");
+        let columns = scope.columns(&columns, Type::is_number, "numeric columns");
         let allowed = bounds(min.map(|m| m.to_string()), max.map(|m| m.to_string()));
         let say = move |column: &str, broken, rows| format!("`{column}` is not {allowed} in {broken} of {rows} rows");
         Plan::each(&columns, |column| Test::Outside { column: column.clone(), min, max }, say)

@@ -1,4 +1,4 @@
-//! `regex`: texts that match a pattern.
+//! The `regex` check: strings must match a regular expression.
 
 use ::regex::Regex;
 use serde::Deserialize;
@@ -10,14 +10,14 @@ use crate::features::step::as_written;
 
 pub const KIND: Kind = Kind {
     name: "regex",
-    doc: "the pattern is found in every text; null passes",
+    doc: "every string contains a match of the pattern; nulls are ignored",
     keys: &[
         COLUMNS,
         row(
             "pattern",
             Range::Text("a regular expression"),
             Unsaid::Needed,
-            "as Rust's `regex` has them; `^` and `$` tie it to the ends",
+            "the pattern, in the syntax of Rust's `regex` crate; anchor it with `^` and `$` to match the entire string",
         )
         .same(&["regex", "match"]),
     ],
@@ -36,12 +36,12 @@ struct Matching {
 
 impl Arguments for Matching {
     fn plan(self, scope: &mut Scope<'_>) -> Plan {
-        let columns = scope.columns(&self.columns, |ty| ty == Type::Text, "text");
+        let columns = scope.columns(&self.columns, |ty| ty == Type::Text, "string columns");
         if let Err(error) = Regex::new(&self.pattern) {
-            // The last line says what is wrong, those before it where.
+            // The last line of the error describes the problem. The lines before it show the position.
             let why = error.to_string();
             let why = why.lines().last().unwrap_or_default().trim().trim_start_matches("error: ");
-            scope.error(format!("`{}` is no pattern: {why}", self.pattern), "put a backslash before signs that mean themselves");
+            scope.error(format!("`{}` is not a valid regular expression: {why}", self.pattern), "escape special characters with a backslash to match them literally");
         }
         let pattern = literal(&self.pattern);
         let test = |column: &String| Test::True(format!("NOT regexp_like({}, {pattern})", quoted(column)));

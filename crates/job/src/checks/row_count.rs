@@ -1,4 +1,4 @@
-//! `row_count`: so many rows.
+//! The `row_count` check: the number of rows must be within bounds.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -7,10 +7,10 @@ use super::{Arguments, Asks, Kind, Plan, Scope, Verdict, bounded, bounds, its_ro
 
 pub const KIND: Kind = Kind {
     name: "row_count",
-    doc: "there are that many rows",
+    doc: "the number of rows is within the bounds",
     keys: &[
-        row("min", Range::Whole(0, u64::MAX), Unsaid::Depends("none"), "the fewest").same(&["min_value"]),
-        row("max", Range::Whole(0, u64::MAX), Unsaid::Depends("none"), "the most").same(&["max_value"]),
+        row("min", Range::Whole(0, u64::MAX), Unsaid::Depends("none"), "minimum number of rows").same(&["min_value"]),
+        row("max", Range::Whole(0, u64::MAX), Unsaid::Depends("none"), "maximum number of rows").same(&["max_value"]),
     ],
     same: &["rows", "expect_table_row_count_to_be_between"],
     keep: bounded,

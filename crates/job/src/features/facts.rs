@@ -1,4 +1,5 @@
-//! What is measured of the training rows before a step can be applied, and what the answers say of a column.
+//! Training statistics for fitting feature steps: the statistics that a step can request, and validated access to the
+//! results by column.
 
 use std::collections::BTreeMap;
 
@@ -19,68 +20,68 @@ use sheaf_learn::statistics::words::{Chosen, ColumnWords, WordsOutput};
 
 use super::steps::target_encode;
 
-/// Why nothing can be learnt from the rows. Retrying does not help.
+/// An error in fitting a feature step. Retrying does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum NotFitted {
-    /// The data does not fit; the message says which column and what to do.
+    /// The data is unsuitable. The message names the column and the fix.
     #[error("{0}")]
     Data(String),
-    /// The result of a program is not what the program writes: versions of the processes differ.
+    /// A statistic's result cannot be decoded, which means that the processes run different versions.
     #[error("malformed result of `{label}`: {source}")]
     Result {
-        /// What was measured.
+        /// The step or statistic that was computed.
         label: String,
-        /// What the decoder says.
+        /// The decoding error.
         source: serde_json::Error,
     },
 }
 
-/// A statistic of the training rows, column by column.
+/// A per-column statistic of the training rows.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Statistic {
-    /// Mean, variance, least and largest value of numbers.
+    /// Mean, variance, minimum and maximum of numeric columns.
     Moments,
-    /// Exact quantiles of numbers at these probabilities.
+    /// Exact quantiles of numeric columns at these probabilities.
     Quantiles(Vec<f64>),
-    /// The power that makes numbers most like normal ones.
+    /// The exponent of the power transform that makes a column most nearly normal.
     Power(Family),
-    /// Means and covariances of numbers.
+    /// Means and covariances of numeric columns.
     Covariance,
-    /// What columns have to do with the target.
+    /// Association between each column and the target.
     Relations {
-        /// Most values of a column of categories.
+        /// Maximum number of categories per column.
         limit: u64,
         /// Columns that are read as categories.
         texts: Vec<String>,
     },
-    /// The distinct values as canonical text, with their rows.
+    /// Distinct values as canonical strings, with their row counts.
     Values {
-        /// Most distinct values of a column.
+        /// Maximum number of distinct values per column.
         limit: u64,
-        /// What to do about more.
+        /// Hint to show if the limit is exceeded.
         advice: Option<&'static str>,
     },
-    /// The distinct values of columns that have no more than so many.
+    /// Distinct values, but only for columns that have at most this many.
     FewValues(u64),
-    /// Vectors of the words of one column.
+    /// Word embeddings for one text column.
     WordVectors(Box<Asked>),
-    /// The terms of texts.
+    /// The vocabulary of text columns.
     Words(Chosen),
-    /// The target where each distinct value stands, by fold ([`super::op::Crossed`]).
+    /// Target statistics for each category and cross-fitting fold ([`super::op::CrossFitting`]).
     Targets {
-        /// Most distinct values of a column.
+        /// Maximum number of distinct values per column.
         limit: u64,
         /// Number of folds.
         folds: u32,
-        /// Their seed.
+        /// Seed for assigning rows to folds.
         seed: u64,
-        /// Times at which they begin, in a split by time.
+        /// Start times of the folds in a time-based split.
         cuts: Vec<i64>,
     },
 }
 
 impl Statistic {
-    /// The program that measures it, with its parameters.
+    /// Returns the name and parameters of the distributed algorithm that computes the statistic.
     pub fn program(&self) -> (&'static str, Value) {
         match self {
             Statistic::Moments => ("moments", json!({})),
@@ -99,7 +100,7 @@ impl Statistic {
         }
     }
 
-    /// Whether it reads a column as text.
+    /// Returns whether the statistic reads `column` as strings.
     pub fn reads_text(&self, column: &str) -> bool {
         match self {
             Statistic::Values { .. } | Statistic::Words(_) | Statistic::Targets { .. } => true,
@@ -109,21 +110,21 @@ impl Statistic {
         }
     }
 
-    /// Whether it reads the target, and with it weights and row ids.
+    /// Returns whether the statistic reads the target, and therefore also weights and row IDs.
     pub fn reads_target(&self) -> bool {
         matches!(self, Statistic::Targets { .. } | Statistic::Relations { .. })
     }
 }
 
-/// Moments of a column that has finite values only, and at least one.
+/// Moments of a column that has at least one value and no infinite values.
 pub struct Measured {
     /// Mean.
     pub mean: f64,
     /// Variance, ddof 0.
     pub variance: f64,
-    /// Least value.
+    /// Minimum.
     pub min: f64,
-    /// Largest value.
+    /// Maximum.
     pub max: f64,
 }
 
@@ -131,15 +132,15 @@ pub struct Measured {
 pub struct Seen {
     /// The column.
     pub name: String,
-    /// Rows looked at.
+    /// Number of rows scanned.
     pub rows: u64,
-    /// Rows without a value.
+    /// Number of nulls.
     pub nulls: u64,
-    /// Canonical text and number of rows, bytewise ascending.
+    /// Each value's canonical string and row count, in ascending byte order.
     pub values: Vec<(String, u64)>,
 }
 
-/// The variance in a direction, and the direction.
+/// A principal component: its explained variance and its direction.
 pub type Component = (f64, Vec<f64>);
 
 enum Answer {
@@ -154,19 +155,19 @@ enum Answer {
     Relations(Vec<(String, Relation)>),
 }
 
-/// What was measured for a step.
+/// The computed statistic for one step, and the warnings raised while fitting the step.
 pub struct Facts<'a> {
     place: &'a str,
     answer: Answer,
-    /// What works but deserves a look.
+    /// Warnings raised while fitting.
     pub warnings: Vec<String>,
 }
 
 impl<'a> Facts<'a> {
-    /// Reads the result of [`Statistic::program`].
+    /// Decodes the result of [`FeatureStatistic::program`].
     ///
     /// # Errors
-    /// The result is another program's, or no row trains.
+    /// Fails if the result belongs to another algorithm, or if there are no training rows.
     pub fn read(place: &'a str, statistic: &Statistic, result: Value) -> Result<Self, NotFitted> {
         let answer = match statistic {
             Statistic::Moments => Answer::Moments(moments(place, result)?.into_iter().map(|m| (m.name.clone(), m)).collect()),
@@ -182,10 +183,10 @@ impl<'a> Facts<'a> {
         Ok(Self { place, answer, warnings: Vec::new() })
     }
 
-    /// Moments of a column.
+    /// Returns the moments of a column.
     ///
     /// # Errors
-    /// Nothing can be learnt from its values: there are none, or they are infinite or too large.
+    /// Fails if the column has no values, or if its values are infinite or too large.
     pub fn moments(&self, column: &str) -> Result<Measured, NotFitted> {
         let Answer::Moments(all) = &self.answer else { return Err(absent(self.place, column)) };
         let m = all.get(column).ok_or_else(|| absent(self.place, column))?;
@@ -199,10 +200,10 @@ impl<'a> Facts<'a> {
         }
     }
 
-    /// Quantiles of a column, in the order of the probabilities.
+    /// Returns the quantiles of a column, in the order of the probabilities.
     ///
     /// # Errors
-    /// It has no values, or a quantile is infinite.
+    /// Fails if the column has no values, or if a quantile is infinite.
     pub fn quantiles(&self, column: &str) -> Result<Vec<f64>, NotFitted> {
         let Answer::Quantiles(all) = &self.answer else { return Err(absent(self.place, column)) };
         let found = all.iter().find(|c| c.name == column).filter(|c| !c.quantiles.is_empty());
@@ -211,29 +212,29 @@ impl<'a> Facts<'a> {
         Ok(values)
     }
 
-    /// Distinct values of a column.
+    /// Returns the distinct values of a column.
     ///
     /// # Errors
-    /// It has none.
+    /// Fails if the column has no values.
     pub fn values(&self, column: &str) -> Result<&Seen, NotFitted> {
         let Answer::Values(all) = &self.answer else { return Err(absent(self.place, column)) };
         let seen = self::column(self.place, all, column)?;
         if seen.values.is_empty() { Err(all_missing(self.place, column)) } else { Ok(seen) }
     }
 
-    /// Distinct values of a column in bytewise order; none where it has too many.
+    /// Returns the distinct values of a column in byte order, or an empty list if there are too many.
     ///
     /// # Errors
-    /// It was not measured.
+    /// Fails if the result does not include the column.
     pub fn few_values(&self, column: &str) -> Result<Vec<String>, NotFitted> {
         let Answer::Values(all) = &self.answer else { return Err(absent(self.place, column)) };
         Ok(self::column(self.place, all, column)?.values.iter().map(|(value, _)| value.clone()).collect())
     }
 
-    /// The power of a column.
+    /// Returns the fitted power transform of a column.
     ///
     /// # Errors
-    /// It has no values, or some that cannot be transformed.
+    /// Fails if the column has no values, or has values outside the transform's domain.
     pub fn power(&self, column: &str) -> Result<&ColumnPower, NotFitted> {
         let Answer::Power(all) = &self.answer else { return Err(absent(self.place, column)) };
         if all.is_empty() {
@@ -244,17 +245,16 @@ impl<'a> Facts<'a> {
             (0, 0) => Err(all_missing(self.place, column)),
             (0, _) => Ok(found),
             (odd, _) => Err(NotFitted::Data(format!(
-                "{}: column `{column}` has {odd} training rows that cannot be transformed: infinite ones, or for box-cox those not above 0 \
-                 (`method: yeo-johnson` takes them)",
+                "{}: column `{column}` has {odd} training rows that cannot be transformed: values must be finite, and positive for box-cox (`method: yeo-johnson` also accepts zero and negative values)",
                 self.place
             ))),
         }
     }
 
-    /// Means of columns, and their principal components: variance and direction, the greatest variance first.
+    /// Returns the column means and the principal components, in order of decreasing variance.
     ///
     /// # Errors
-    /// There are missing or infinite values, or no rows.
+    /// Fails if there are missing or infinite values, or fewer than two rows.
     pub fn components(&self, columns: &[String]) -> Result<(Vec<f64>, Vec<Component>), NotFitted> {
         let place = |name: &String| match &self.answer {
             Answer::Covariance(found) => found.columns.iter().position(|column| column == name).map(|at| (at, found)),
@@ -265,7 +265,7 @@ impl<'a> Facts<'a> {
             let (place, found) = place(name).ok_or_else(|| absent(self.place, name))?;
             if found.odd[place] > 0 {
                 return Err(NotFitted::Data(format!(
-                    "{}: column `{name}` has {} missing or infinite values in the training rows: add an impute step before",
+                    "{}: column `{name}` has {} missing or infinite values in the training rows: add an impute step before this one",
                     self.place, found.odd[place]
                 )));
             }
@@ -276,9 +276,9 @@ impl<'a> Facts<'a> {
             return Err(if found.rows == 0 {
                 no_training_rows()
             } else if found.rows == 1 {
-                self.refuse("one training row has no directions: it takes two or more")
+                self.refuse("at least two training rows are required, but there is only one")
             } else {
-                self.refuse("other columns have missing values: impute them before")
+                self.refuse("other columns have missing values: add an impute step before this one")
             });
         }
         if found.products.is_empty() {
@@ -289,10 +289,10 @@ impl<'a> Facts<'a> {
         Ok((at.iter().map(|at| found.means[*at]).collect(), eigen(&products)))
     }
 
-    /// What a column has to do with the target.
+    /// Returns the association between a column and the target.
     ///
     /// # Errors
-    /// No row trains.
+    /// Fails if there are no training rows.
     pub fn relation(&self, column: &str) -> Result<&Relation, NotFitted> {
         let Answer::Relations(all) = &self.answer else { return Err(absent(self.place, column)) };
         if all.is_empty() {
@@ -301,20 +301,20 @@ impl<'a> Facts<'a> {
         all.iter().find(|(name, _)| name == column).map(|(_, relation)| relation).ok_or_else(|| absent(self.place, column))
     }
 
-    /// The error of a step as a whole.
+    /// Returns an error about the entire step.
     pub fn refuse(&self, what: &str) -> NotFitted {
         NotFitted::Data(format!("{}: {what}", self.place))
     }
 
-    /// Says something of the step as a whole.
+    /// Records a warning about the entire step.
     pub fn say(&mut self, what: &str) {
         self.warnings.push(format!("{}: {what}", self.place));
     }
 
-    /// Terms of the texts of a column.
+    /// Returns the vocabulary of a text column.
     ///
     /// # Errors
-    /// It has none.
+    /// Fails if the vocabulary is empty.
     pub fn words(&self, column: &str) -> Result<&ColumnWords, NotFitted> {
         let Answer::Words(all) = &self.answer else { return Err(absent(self.place, column)) };
         if all.is_empty() {
@@ -323,31 +323,31 @@ impl<'a> Facts<'a> {
         let words = all.iter().find(|words| words.name == column).ok_or_else(|| absent(self.place, column))?;
         if words.terms.is_empty() {
             return Err(NotFitted::Data(format!(
-                "{}: no term of column `{column}` is left in {} training texts: lower `min_texts`, or look at `pattern` and `stop_words`",
+                "{}: the vocabulary of column `{column}` is empty after reading {} training texts: lower `min_texts`, or check `pattern` and `stop_words`",
                 self.place, words.texts
             )));
         }
         Ok(words)
     }
 
-    /// Vectors of the words of a column.
+    /// Returns the word embeddings of a column.
     ///
     /// # Errors
-    /// It has none.
+    /// Fails if the vocabulary is empty.
     pub fn word_vectors(&self, column: &str) -> Result<&WordVectorsOutput, NotFitted> {
         let Answer::WordVectors(found) = &self.answer else { return Err(absent(self.place, column)) };
         if found.vectors.words().is_empty() {
             return Err(self.refuse(&format!(
-                "no word of column `{column}` is left in the training texts: lower `min_count`, or look at `pattern` and `stop_words`"
+                "the vocabulary of column `{column}` is empty: lower `min_count`, or check `pattern` and `stop_words`"
             )));
         }
         Ok(found)
     }
 
-    /// Targets of the distinct values of a column.
+    /// Returns the target statistics for each category of a column.
     ///
     /// # Errors
-    /// No row trains.
+    /// Fails if there are no training rows.
     pub fn targets(&self, column: &str) -> Result<&ColumnTargets, NotFitted> {
         let Answer::Targets(all) = &self.answer else { return Err(absent(self.place, column)) };
         if all.is_empty() {
@@ -356,38 +356,38 @@ impl<'a> Facts<'a> {
         all.iter().find(|targets| targets.name == column).ok_or_else(|| absent(self.place, column))
     }
 
-    /// Constants that a pipeline can hold.
+    /// Checks that fitted constants are finite, so that they can be stored in a pipeline.
     ///
     /// # Errors
-    /// One is not finite.
+    /// Fails if a constant is infinite or NaN.
     pub fn finite(&self, column: &str, constants: &[f64]) -> Result<(), NotFitted> {
         if constants.iter().all(|c| c.is_finite()) { Ok(()) } else { Err(too_large(self.place, column)) }
     }
 
-    /// Says something of a column that works but deserves a look.
+    /// Records a warning about a column.
     pub fn warn(&mut self, column: &str, what: &str) {
         self.warnings.push(format!("{}: column `{column}` {what}", self.place));
     }
 }
 
-/// A program's result as its own type.
+/// Deserializes the result of a distributed algorithm.
 ///
 /// # Errors
-/// It is not of that type.
+/// Fails if the result is not a valid `T`.
 pub fn read<T: DeserializeOwned>(label: &str, result: Value) -> Result<T, NotFitted> {
     serde_json::from_value(result).map_err(|source| NotFitted::Result { label: label.to_string(), source })
 }
 
-/// Moments of the training rows.
+/// Decodes the moments of the training split.
 fn moments(label: &str, result: Value) -> Result<Vec<ColumnMoments>, NotFitted> {
     let mut output: MomentsOutput = read(label, result)?;
     output.segments.remove(Segment::Train.name()).ok_or_else(no_training_rows)
 }
 
-/// Vocabularies of the rows that were asked for.
+/// Decodes the distinct values of each column.
 ///
 /// # Errors
-/// There was no row.
+/// Fails if no rows were scanned.
 pub fn vocabulary(label: &str, result: Value) -> Result<Vec<Seen>, NotFitted> {
     let output: VocabularyOutput = read(label, result)?;
     if output.columns.is_empty() {
@@ -403,10 +403,10 @@ pub fn vocabulary(label: &str, result: Value) -> Result<Vec<Seen>, NotFitted> {
     Ok(seen.collect())
 }
 
-/// One column of a vocabulary.
+/// Finds the distinct values of one column.
 ///
 /// # Errors
-/// It is not there: versions of the processes differ.
+/// Fails if the column is absent, which means that the processes run different versions.
 pub fn column<'a>(place: &str, all: &'a [Seen], name: &str) -> Result<&'a Seen, NotFitted> {
     all.iter().find(|s| s.name == name).ok_or_else(|| absent(place, name))
 }
@@ -429,11 +429,11 @@ fn too_large(place: &str, column: &str) -> NotFitted {
     ))
 }
 
-/// The one message for a training segment without rows.
+/// Returns the error for an empty training split.
 pub fn no_training_rows() -> NotFitted {
-    NotFitted::Data("no row is in the training segment; check `split` and what `prepare` gives".into())
+    NotFitted::Data("the training split has no rows; check `split` and the result of `prepare`".into())
 }
 
 fn absent(place: &str, column: &str) -> NotFitted {
-    NotFitted::Data(format!("{place}: the result says nothing of column `{column}`; coordinator and workers differ in version"))
+    NotFitted::Data(format!("{place}: column `{column}` is missing from the result; the coordinator and the workers run different versions"))
 }

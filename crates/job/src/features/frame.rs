@@ -1,5 +1,7 @@
-//! The columns as static validation sees them: which exist after each step, of what type, and whether
-//! they are features; and the patterns (`*`, `prefix_*`, `-name`) that name several of them.
+//! Schema tracking for static validation of feature steps.
+//!
+//! Tracks which columns exist after each step, their types, and whether they are features. Also resolves the column
+//! patterns `*`, `prefix_*` and `-name`.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,7 +11,7 @@ use sheaf_learn::suggest::nearest;
 use super::types::Type;
 use crate::JobError;
 
-/// What a column holds between two steps.
+/// The contents of a column between two steps.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
@@ -17,54 +19,54 @@ pub enum Kind {
     Plain(Type),
     /// An Arrow type that features cannot use.
     Other(String),
-    /// One-hot encoded: nothing but drop, keep and rename.
+    /// One-hot encoded. Only `drop`, `keep` and `rename` accept such a column.
     Slots,
-    /// Hashed, with its width.
+    /// A sparse vector of the given size, such as the output of feature hashing.
     Sparse(u32),
-    /// A slot for each word.
+    /// A bag of words, with one feature per term.
     Words,
 }
 
 impl Kind {
-    /// As messages show it.
+    /// Returns the description used in messages.
     pub fn name(&self) -> String {
         match self {
             Kind::Plain(ty) => ty.name(),
             Kind::Other(name) => name.clone(),
             Kind::Slots => "one-hot encoded".into(),
             Kind::Sparse(_) => "hashed".into(),
-            Kind::Words => "taken apart into words".into(),
+            Kind::Words => "a bag of words".into(),
         }
     }
 }
 
-/// One column between two steps.
+/// A column's state between two steps.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Col {
-    /// Its name.
+    /// Column name.
     pub name: String,
-    /// What it holds.
+    /// Type or encoding of the values.
     pub kind: Kind,
-    /// `target`, `key`, …: a role column is never a feature.
+    /// The column's role, such as `target` or `key`. A role column is never a feature.
     pub role: Option<String>,
-    /// Whether it is in the feature set now.
+    /// Whether the column is currently a feature.
     pub feature: bool,
-    /// Integer codes by declaration.
+    /// Whether the column is listed in `columns.categorical`.
     pub categorical: bool,
-    /// Who removed it, where it was removed for good (`features[3].drop`).
+    /// Key path of the step that removed the column, such as `features[3].drop`.
     pub gone: Option<String>,
-    /// Made by `impute` to say where values were missing.
+    /// Whether the column is a missing-value indicator created by `impute`.
     pub indicator: bool,
 }
 
 impl Col {
-    /// A feature of plain values.
+    /// Creates an unencoded feature column.
     pub fn plain(name: &str, ty: Type) -> Col {
         let (name, kind) = (name.to_string(), Kind::Plain(ty));
         Col { name, kind, role: None, feature: true, categorical: false, gone: None, indicator: false }
     }
 
-    /// Type of its values; `None` where steps cannot read them.
+    /// Returns the type of the values, or `None` if steps cannot read them.
     pub fn ty(&self) -> Option<Type> {
         match self.kind {
             Kind::Plain(ty) => Some(ty),
@@ -73,13 +75,13 @@ impl Col {
     }
 }
 
-/// All columns in order: prepared ones first, then those that steps made.
+/// The schema at one point in the pipeline: the prepared columns, followed by those that steps created.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Frame {
-    /// The columns, those that were removed too.
+    /// All columns, including removed ones.
     pub cols: Vec<Col>,
-    /// Where each name was put, which makes lookups in a wide frame fast. Steps rename and remove columns in `cols` directly,
-    /// so an entry is only a hint and is checked before it is used.
+    /// Cached position of each name, which makes lookups in a wide schema fast. Steps rename and remove columns in
+    /// `cols` directly, so an entry is only a hint and is checked before it is used.
     #[serde(skip)]
     hints: HashMap<String, usize>,
 }
@@ -91,7 +93,7 @@ impl PartialEq for Frame {
 }
 
 impl FromIterator<Col> for Frame {
-    /// Has the effect of [`Frame::put`] for each column, in linear time.
+    /// Has the effect of [`FeatureSchema::put`] for each column, in linear time.
     fn from_iter<I: IntoIterator<Item = Col>>(cols: I) -> Self {
         let mut frame = Self::default();
         for col in cols {
@@ -106,34 +108,34 @@ impl FromIterator<Col> for Frame {
 }
 
 impl Frame {
-    /// A column that is there.
+    /// Returns the column with this name, unless it has been removed.
     pub fn get(&self, name: &str) -> Option<&Col> {
         self.position(name).map(|at| &self.cols[at])
     }
 
-    /// The same, to be changed.
+    /// Returns a mutable reference to the column with this name, unless it has been removed.
     pub fn get_mut(&mut self, name: &str) -> Option<&mut Col> {
         self.position(name).map(|at| &mut self.cols[at])
     }
 
-    /// Columns whose values can be read, with their types.
+    /// Returns the names and types of the columns that steps can read.
     pub fn inputs(&self) -> Vec<(String, Type)> {
         self.cols.iter().filter(|c| c.gone.is_none()).filter_map(|c| Some((c.name.clone(), c.ty()?))).collect()
     }
 
-    /// Features in order.
+    /// Returns the feature columns in order.
     pub fn features(&self) -> impl Iterator<Item = &Col> {
         self.cols.iter().filter(|c| c.feature && c.gone.is_none())
     }
 
-    /// Where a column stands.
+    /// Returns the index of a column in `cols`.
     pub fn position(&self, name: &str) -> Option<usize> {
         let is_match = |c: &Col| c.name == name && c.gone.is_none();
         let hint = self.hints.get(name).copied().filter(|at| self.cols.get(*at).is_some_and(is_match));
         hint.or_else(|| self.cols.iter().position(is_match))
     }
 
-    /// Adds a column at the end, or puts it in the place of one of that name.
+    /// Appends a column, or replaces the existing column of the same name.
     pub fn put(&mut self, col: Col) {
         match self.position(&col.name) {
             Some(at) => self.cols[at] = col,
@@ -146,17 +148,19 @@ impl Frame {
         self.cols.push(col);
     }
 
-    /// The error for a name that is not there.
+    /// Returns the error for an unknown or removed column.
     pub fn unknown(&self, path: &str, name: &str) -> JobError {
         if let Some(by) = self.cols.iter().find(|c| c.name == name).and_then(|c| c.gone.as_deref()) {
             return JobError::at(path, format!("column `{name}` was removed by {by}")).hint("move this step before it");
         }
         let there = self.cols.iter().filter(|c| c.gone.is_none()).map(|c| c.name.as_str());
-        JobError::at(path, format!("column `{name}` not found")).hint(meant(name, there, "columns here:"))
+        JobError::at(path, format!("column `{name}` not found")).hint(meant(name, there, "available columns:"))
     }
 
-    /// Resolves patterns to names of columns. Wildcards take features for which `accept` holds;
-    /// exact names may be any column that is there (the caller checks whether it fits).
+    /// Resolves patterns to column names.
+    ///
+    /// Wildcards match the features that satisfy `accept`, which `expected` describes for error messages. An exact name
+    /// matches any existing column, so the caller must check its type.
     pub fn select(&self, path: &str, patterns: &[String], accept: impl Fn(&Col) -> bool, takes: &str) -> Selected {
         let mut picked: Vec<String> = Vec::new();
         let mut errors = Vec::new();
@@ -168,8 +172,8 @@ impl Frame {
                 _ if pattern.ends_with('*') && !exact => {
                     let found = self.matching(&pattern[..pattern.len() - 1], &accept);
                     if found.is_empty() {
-                        let message = format!("`{pattern}` matches no feature column here; it takes {takes}");
-                        errors.push(JobError::at(&place, message).hint("remove it, or name the columns"));
+                        let message = format!("`{pattern}` matches no feature column; expected {takes}");
+                        errors.push(JobError::at(&place, message).hint("remove the pattern, or list the columns by name"));
                     }
                     picked.extend(found);
                 }
@@ -180,7 +184,7 @@ impl Frame {
         let mut seen = HashSet::new();
         picked.retain(|name| seen.insert(name.clone()));
         if picked.is_empty() && errors.is_empty() {
-            errors.push(JobError::at(path, "no column is left").hint(format!("name columns, or use \"*\" for all {takes}")));
+            errors.push(JobError::at(path, "no columns are selected").hint(format!("list columns by name, or use \"*\" for all {takes}")));
         }
         Selected { picked, errors }
     }
@@ -197,8 +201,8 @@ impl Frame {
         if !known {
             errors.push(self.unknown(place, removed));
         } else if picked.is_empty() {
-            let message = format!("`-{removed}` has nothing to take away from");
-            errors.push(JobError::at(place, message).hint(format!("write \"*\" before it: [\"*\", -{removed}]")));
+            let message = format!("`-{removed}` excludes a column, but no columns are selected before it");
+            errors.push(JobError::at(place, message).hint(format!("add \"*\" before it: [\"*\", -{removed}]")));
         }
         match removed.strip_suffix('*') {
             Some(prefix) => picked.retain(|name| !name.starts_with(prefix)),
@@ -207,15 +211,15 @@ impl Frame {
     }
 }
 
-/// What patterns came to.
+/// The result of resolving column patterns.
 pub struct Selected {
-    /// Names, each once.
+    /// The selected column names, without duplicates.
     pub picked: Vec<String>,
-    /// What was wrong with the patterns.
+    /// Errors in the patterns.
     pub errors: Vec<JobError>,
 }
 
-/// `a`, `b`, `c` … at most twelve.
+/// Formats up to twelve names as a comma-separated list, followed by the number of remaining names.
 pub fn listed<'a>(names: impl Iterator<Item = &'a str> + Clone) -> String {
     let total = names.clone().count();
     let shown: Vec<String> = names.take(12).map(|n| format!("`{n}`")).collect();
@@ -223,7 +227,8 @@ pub fn listed<'a>(names: impl Iterator<Item = &'a str> + Clone) -> String {
     format!("{}{more}", shown.join(", "))
 }
 
-/// What to say of a name that is not there: the one that was meant, or else, after `intro`, those there are.
+/// Returns a hint for an unknown name: the closest match if there is one, and otherwise `intro` followed by the
+/// available names.
 pub fn meant<'a>(name: &str, there: impl Iterator<Item = &'a str> + Clone, intro: &str) -> String {
     match nearest(name, there.clone()) {
         Some(near) => format!("did you mean `{near}`?"),
@@ -267,8 +272,8 @@ mod tests {
         check(
             &["zip_*"],
             &[],
-            &["p: `zip_*` matches no feature column here; it takes numeric columns\n  hint: remove it, or name the columns"],
+            &["p: `zip_*` matches no feature column; expected numeric columns\n  hint: remove the pattern, or list the columns by name"],
         );
-        check(&["-age"], &[], &["p: `-age` has nothing to take away from\n  hint: write \"*\" before it: [\"*\", -age]"]);
+        check(&["-age"], &[], &["p: `-age` excludes a column, but no columns are selected before it\n  hint: add \"*\" before it: [\"*\", -age]"]);
     }
 }

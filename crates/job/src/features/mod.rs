@@ -1,5 +1,7 @@
-//! Feature steps: what they are called and take, what they learn from the training rows, and the row operations that a fitted
-//! pipeline is made of. Pure: whoever has rows measures and applies.
+//! Feature engineering: the definitions of feature steps, the statistics that they fit on the training rows, and the
+//! row operations that make up a fitted pipeline.
+//!
+//! This module does not read data. The caller computes the statistics and applies the operations.
 
 pub mod facts;
 pub mod frame;

@@ -1,5 +1,6 @@
-//! Row operations: the closed set that every fitted pipeline is made of, whatever steps it came from. They are data; who has
-//! rows applies them.
+//! Row operations: the fixed set of primitives that every fitted feature pipeline consists of.
+//!
+//! The operations are plain data. The `dataflow` crate applies them to rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,69 +13,69 @@ use sheaf_learn::text::Analysis;
 use super::types::Type;
 use crate::Param;
 
-/// One operation on the columns of a row. What learns something has learnt it.
+/// An operation on the columns of a row, including its fitted constants.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Op {
     /// A new or replaced column from a row-wise expression.
     Sql(SqlColumn),
-    /// A new column that is 1 where another has no value, else 0.
+    /// Adds a missing-value indicator: 1 where the input is missing, and 0 otherwise.
     Indicate {
-        /// The column looked at.
+        /// Input column.
         column: String,
-        /// The column made.
+        /// Output column.
         output: String,
     },
-    /// Missing values replaced.
+    /// Imputes missing values.
     Fill(Fill),
     /// `(x − shift) · scale` in place.
     Affine(Affine),
-    /// Categories as slots, in place.
+    /// One-hot encodes a column in place.
     Slots(Slots),
-    /// Columns hashed into one.
+    /// Hashes several columns into one sparse column.
     Hash(Hashed),
-    /// The terms of texts as slots, in place.
+    /// Converts text to a bag of words in place.
     Words(Words),
-    /// A calendar part as a new column.
+    /// Extracts a date part into a new column.
     Part {
-        /// Dates or timestamps.
+        /// Input column of dates or timestamps.
         column: String,
-        /// Which part.
+        /// The part to extract.
         part: DatePart,
-        /// Where the clock hangs that timestamps are read by; unsaid: UTC.
+        /// Time zone in which timestamps are interpreted. Defaults to UTC.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         zone: Option<String>,
-        /// The column made.
+        /// Output column.
         output: String,
     },
-    /// A number of a vector as a new column.
+    /// Extracts one element of a vector into a new column.
     Element {
-        /// Vectors.
+        /// Input column of vectors.
         column: String,
-        /// Its place, from 0.
+        /// Zero-based index of the element.
         at: u32,
-        /// How many numbers each vector has.
+        /// Length of each vector.
         size: u32,
-        /// The column made.
+        /// Output column.
         output: String,
     },
-    /// Categories as numbers, in place.
+    /// Maps categories to numbers with a lookup table.
     Table(Table),
-    /// Numbers as the number of the bin that they lie in, in place.
+    /// Replaces values with their bin indices, in place.
     Bins(Bins),
     /// A product of powers as a new column.
     Product(Product),
-    /// Columns divided by the length of the vector that they are in each row, in place.
+    /// Scales each row's vector to unit norm, in place.
     Unit(Unit),
-    /// Numbers bent by a power, in place.
+    /// Applies a power transform in place.
     Power(Power),
-    /// Numbers as the share of the training rows below them, in place.
+    /// Applies a quantile transform in place.
     Quantiles(Quantiles),
-    /// New columns from sums of old ones.
+    /// Adds linear combinations of columns as new columns.
     Project(Project),
-    /// New names, all at once.
+    /// Renames several columns simultaneously.
     Rename(Vec<(String, String)>),
-    /// The mean of the vectors of a text's words as new columns.
+    /// Adds the mean word embedding of a text as new columns.
     Embed(Embed),
     /// Strings of `index:value` pairs as sparse vectors, in place.
     SparseVector {
@@ -85,10 +86,10 @@ pub enum Op {
     },
 }
 
-/// A column made by an expression.
+/// A column computed by a SQL expression.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SqlColumn {
-    /// The column made or replaced.
+    /// The column to create or replace.
     pub column: String,
     /// The expression as written.
     pub expression: String,
@@ -105,7 +106,7 @@ pub struct SqlColumn {
 pub struct Fill {
     /// The column, filled in place.
     pub column: String,
-    /// Canonical text of the value, which loses no digit in any format.
+    /// The value as a canonical string, so that no serialization format loses precision.
     pub value: String,
     /// Type of the filled column.
     pub data_type: Type,
@@ -118,120 +119,124 @@ pub struct Affine {
     pub column: String,
     /// Subtracted first.
     pub shift: f64,
-    /// Multiplied then.
+    /// Multiplied after the shift.
     pub scale: f64,
 }
 
-/// Slots of one column. Never materialised: a row holds the index of its slot; a null has none.
+/// One-hot encoding of a column. The indicator columns are never materialized: each row stores the index of its
+/// category, and a null has no index.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Slots {
     /// The column, encoded in place.
     pub column: String,
-    /// Category of each slot: canonical texts in bytewise order.
+    /// The category at each index, as canonical strings in byte order.
     pub names: Vec<String>,
-    /// The first category, where it was taken out: known, but without a slot.
+    /// The first category, if it was dropped. It is a known category but has no indicator.
     pub dropped: Option<String>,
-    /// What a category does that was not seen in training.
+    /// Handling of categories that were not seen in training.
     pub unknown: Unknown,
 }
 
-/// Columns hashed into one.
+/// Feature hashing of several columns into one sparse column.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Hashed {
-    /// Columns read.
+    /// Input columns.
     pub columns: Vec<String>,
-    /// Number of slots, 1 to 2²⁴.
+    /// Number of hash buckets, from 1 to 2²⁴.
     pub size: u32,
-    /// The column made.
+    /// Output column.
     pub output: String,
 }
 
-/// Terms of the texts of one column, counted and weighted. A missing text has none.
+/// Bag-of-words encoding of a text column, with optional term weights. A null has no terms.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Words {
     /// The column, encoded in place.
     pub column: String,
-    /// How terms are taken from a text.
+    /// Tokenization settings.
     pub analysis: Analysis,
-    /// Which slot a term has.
+    /// Mapping from terms to feature indices.
     pub terms: Terms,
-    /// What the count of a term in a text becomes first.
+    /// Transformation of the raw term count, which is applied first.
     pub count: Counted,
-    /// A number for each known term that multiplies it then; none: 1.
+    /// Weight of each vocabulary term, such as its IDF, which multiplies the transformed count. If empty, all weights
+    /// are 1.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub weights: Vec<f64>,
-    /// Length that a text's vector is divided by last.
+    /// Norm by which each text's vector is divided at the end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub norm: Option<Norm>,
 }
 
-/// Texts as the mean of their words' vectors. An unknown word counts as zeros; a missing text, or one without words, gives zeros.
+/// Embeds a text as the mean of its word vectors. An unknown word counts as a zero vector. A null, or a text without
+/// words, produces zeros.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Embed {
-    /// The column read.
+    /// Input column.
     pub column: String,
-    /// How words are taken from a text.
+    /// Tokenization settings.
     pub analysis: Analysis,
-    /// Shared, since operations are copied for each column that they make.
+    /// The word vectors. They are shared because the operation is cloned for each output column.
     pub vectors: Arc<Vectors>,
-    /// The columns made, one for each number of a vector.
+    /// Output columns, one per embedding dimension.
     pub outputs: Vec<String>,
 }
 
-/// Slots of terms.
+/// The mapping from terms to feature indices.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Terms {
-    /// Those of a vocabulary, in bytewise order; others have none.
+    /// A vocabulary in byte order. Other terms are ignored.
     Known(Vec<String>),
-    /// By a hash, as [`Hashed`] has it.
+    /// Feature hashing, as in [`HashOp`].
     Hashed {
-        /// Number of slots, 1 to 2²⁴.
+        /// Number of hash buckets, from 1 to 2²⁴.
         size: u32,
-        /// Whether the hash says the sign as well, so that terms of one slot cancel out on average.
+        /// Whether the hash also determines the sign, so that colliding terms cancel out on average.
         signed: bool,
     },
 }
 
-/// What is made of how often a term stands in a text.
+/// The transformation applied to a term's count in a text.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Counted {
     /// The count n.
     #[default]
     Times,
-    /// 1.
+    /// Binary: 1 if the term occurs.
     Once,
     /// 1 + ln n.
     Sublinear,
 }
 
-/// A number for each category of one column.
+/// A lookup table that maps each category of a column to a number.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Table {
     /// The column, encoded in place.
     pub column: String,
-    /// Canonical texts of the categories.
+    /// The categories, as canonical strings.
     pub names: Vec<String>,
-    /// The number of each, in the order of `names`.
+    /// The encoded value of each category, in the order of `names`.
     pub numbers: Vec<f64>,
-    /// The number of a category that is not among them; without one it has no value, or is refused.
+    /// The encoded value of an unseen category. If `None`, the category becomes missing, or is an error if `strict` is
+    /// set.
     pub unseen: Option<f64>,
-    /// Whether a category that is not among them is an error.
+    /// Whether an unseen category is an error.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub strict: bool,
-    /// The number of a missing value; without one it stays missing.
+    /// The encoded value of a missing value. If `None`, it stays missing.
     pub missing: Option<f64>,
-    /// The column made; absent: the column is changed in place.
+    /// Output column. If `None`, the column is changed in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<String>,
-    /// What rows get that train on it, where the numbers were learnt from the target.
+    /// Out-of-fold encodings for the training rows, if the encoding was fitted on the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crossed: Option<Crossed>,
 }
 
 impl Table {
-    /// One without categories, which stand there once they are learnt.
+    /// Creates an empty lookup table, to be filled in by fitting.
     pub fn of(column: &str) -> Self {
         Self {
             column: column.to_owned(),
@@ -246,124 +251,126 @@ impl Table {
     }
 }
 
-/// For what the folds of [`Crossed`] are drawn ([`sheaf_learn::hash::Folds`]).
+/// The random-stream purpose for assigning rows to the folds of [`CrossFitting`].
 pub const CROSSED: &str = "cross fitting";
 
-/// Numbers of categories as others saw them: a training row gets what was learnt from the other folds, and so never its own
-/// target.
+/// Cross-fitted encodings, which prevent target leakage. A training row gets the encoding fitted on the other folds, so
+/// its own target never contributes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Crossed {
-    /// Seed of the folds that rows are drawn into by their ids.
+    /// Seed for assigning rows to folds by row ID.
     pub seed: u64,
-    /// What the rows of each fold get.
+    /// The encoding for the rows of each fold.
     pub folds: Vec<Numbers>,
-    /// Times at which folds begin after the first, nanoseconds since 1970, where rows are split by time; each was learnt from those before it.
+    /// For a time-based split, the start times of all folds after the first, in nanoseconds since the Unix epoch. Each
+    /// fold's encoding is fitted on the earlier folds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cuts: Vec<i64>,
-    /// The prepared column by which rows are drawn instead of by their ids, so that a group lies in one fold.
+    /// The prepared column to assign folds by instead of the row ID, so that each group is in a single fold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
 }
 
-/// Numbers of the categories of a table.
+/// The encoded values of a lookup table for one fold.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Numbers {
-    /// Of each, in the order of its names.
+    /// The value of each category, in the order of the table's `names`.
     pub of: Vec<f64>,
-    /// Of a category that is not among them.
+    /// The value of an unseen category.
     pub unseen: Option<f64>,
-    /// Of a missing value.
+    /// The value of a missing category.
     pub missing: Option<f64>,
 }
 
-/// Edges between the bins of one column.
+/// Discretization of a column into bins.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Bins {
-    /// The column, changed in place: how many edges lie at or below the value. Missing values stay missing.
+    /// The column, changed in place to the number of edges at or below the value. Missing values stay missing.
     pub column: String,
-    /// Ascending.
+    /// Bin edges in ascending order.
     pub edges: Vec<f64>,
 }
 
-/// A power transformation of one column. Values that it does not take become missing.
+/// A power transform of one column. Values outside its domain become missing.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Power {
     /// The column, changed in place.
     pub column: String,
-    /// Which transformation.
+    /// Box-Cox or Yeo-Johnson.
     pub family: Family,
     /// Its exponent.
     pub lambda: f64,
-    /// The value relative to which the result is measured, so that it keeps its precision; see [`Family::apply_relative`].
+    /// The value relative to which the result is computed, in order to preserve precision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<f64>,
 }
 
-/// Where a number stands among those of the training rows.
+/// A quantile transform, which maps values through the empirical distribution of the training rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Quantiles {
-    /// The column, changed in place: 0 at and below the first edge, 1 from the last one on, between two edges a line.
+    /// The column, changed in place: 0 at or below the first edge, 1 at or above the last edge, and linearly
+    /// interpolated between edges.
     pub column: String,
-    /// Quantiles at equal steps of probability, ascending, two at least.
+    /// At least two quantiles at evenly spaced probabilities, in ascending order.
     pub edges: Vec<f64>,
-    /// Whether the share becomes the normal value that has so much below it.
+    /// Whether to map the result to a standard normal distribution with the inverse CDF.
     pub normal: bool,
 }
 
-/// Columns less their means, times a matrix.
+/// A linear projection: centers the columns and multiplies them by a matrix.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Project {
-    /// Columns read.
+    /// Input columns.
     pub columns: Vec<String>,
     /// Their means.
     pub means: Vec<f64>,
-    /// The columns made, each with a factor for every column read.
+    /// Output columns, each with one coefficient per input column.
     pub outputs: Vec<(String, Vec<f64>)>,
 }
 
 /// A product of powers of numbers, multiplied in this order in f64.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Product {
-    /// The column made.
+    /// Output column.
     pub output: String,
     /// Column and exponent, at least 1.
     pub factors: Vec<(String, u32)>,
 }
 
-/// Columns that are one vector in each row. Missing values stay missing and are no part of its length; a vector of length 0
-/// stays as it is.
+/// Scales the vector formed by these columns to unit norm in each row. Missing values stay missing and do not
+/// contribute to the norm. A zero vector is unchanged.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Unit {
     /// The columns, changed in place.
     pub columns: Vec<String>,
-    /// What its length is.
+    /// The norm to use.
     pub norm: Norm,
 }
 
-/// Length of a vector.
+/// A vector norm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Norm {
     /// Sum of absolute values.
     L1,
-    /// Root of the sum of squares.
+    /// Square root of the sum of squares.
     L2,
     /// Largest absolute value.
     Max,
 }
 
-/// What an unseen category does.
+/// The handling of a category that was not seen in training.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Unknown {
-    /// All slots zero; counted.
+    /// All indicators are zero, and the occurrence is counted.
     #[default]
     Zero,
     /// The job fails.
     Error,
 }
 
-/// Parts of a date or timestamp (UTC, proleptic Gregorian), as whole numbers.
+/// An integer part of a date or timestamp (UTC, proleptic Gregorian calendar).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DatePart {
@@ -383,14 +390,14 @@ pub enum DatePart {
     DayOfYear,
     /// 1 on Saturday and Sunday, else 0.
     IsWeekend,
-    /// ISO 8601's week of the year, 1 to 53.
+    /// ISO 8601 week of the year, 1 to 53.
     Week,
     /// 1 to 4.
     Quarter,
 }
 
 impl DatePart {
-    /// Name as columns carry it.
+    /// Returns the suffix used in output column names.
     pub fn name(self) -> &'static str {
         match self {
             DatePart::Year => "year",
@@ -406,14 +413,14 @@ impl DatePart {
         }
     }
 
-    /// Whether it needs a time of day, which a date has not.
+    /// Returns whether the part requires a time of day, which a date column lacks.
     pub fn needs_time(self) -> bool {
         matches!(self, DatePart::Hour | DatePart::Minute)
     }
 }
 
 impl Op {
-    /// Columns that it reads; of a renaming the old names.
+    /// Returns the input columns. For a rename, these are the old names.
     pub fn reads(&self) -> Vec<&str> {
         match self {
             Op::Sql(sql) => names(&sql.reads),
@@ -436,7 +443,7 @@ impl Op {
         }
     }
 
-    /// Columns that it makes or changes; of a renaming the new names.
+    /// Returns the columns that the operation creates or changes. For a rename, these are the new names.
     pub fn writes(&self) -> Vec<&str> {
         match self {
             Op::Sql(sql) => vec![&sql.column],
@@ -459,7 +466,7 @@ impl Op {
         }
     }
 
-    /// Type of what it writes; `None` where that is encoded, and for new names.
+    /// Returns the type of the output columns, or `None` for a sparse encoding or a rename.
     pub fn gives(&self) -> Option<Type> {
         match self {
             Op::Sql(sql) => Some(sql.data_type),

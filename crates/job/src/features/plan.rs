@@ -1,5 +1,7 @@
-//! Static validation of the feature steps: walks them over the columns' names and types, resolves patterns, and collects
-//! every error with its place, before a single row is read.
+//! Static validation and planning of feature steps.
+//!
+//! The planner applies the steps to the schema, resolves column patterns and collects all errors with their key paths,
+//! without reading any rows.
 
 use std::collections::BTreeMap;
 
@@ -11,18 +13,18 @@ use super::types::Type;
 use super::vectors::taken_apart;
 use crate::{FeatureStep, Job, JobError, Param};
 
-/// Part of a step, with where it stands.
+/// One planned part of a feature step, with the step's location in the job file.
 #[derive(Debug, Clone)]
 pub struct PlannedStep {
-    /// Id of the step in the job.
+    /// ID of the step in the job.
     pub id: String,
-    /// Place in the job file: `features[2].one_hot`.
+    /// Key path in the job file, such as `features[2].one_hot`.
     pub place: String,
-    /// What it does.
+    /// The operations to apply or fit.
     pub what: Planned,
 }
 
-/// All steps, validated.
+/// The validated feature pipeline, before fitting.
 pub struct Plan {
     /// Columns that features can read, with the type they are read as.
     pub inputs: Vec<(String, Type)>,
@@ -32,23 +34,24 @@ pub struct Plan {
     pub roles: Vec<Col>,
     /// The columns after the last step.
     pub frame: Frame,
-    /// What works but deserves a look.
+    /// Warnings raised during planning.
     pub warnings: Vec<String>,
-    /// Last thing that happened to a column, for plans: name → words.
+    /// A description of the last change to each column, by column name, for display in plans.
     pub notes: BTreeMap<String, String>,
-    /// How the steps of a job without `train` read the target; `None` if no step reads it, or if the job trains.
+    /// The target type that supervised steps use in a job without `train`. `None` if no step reads the target, or if
+    /// the job trains a model.
     pub transform_target: Option<TargetType>,
 }
 
 impl Plan {
-    /// Whether the learner takes the column as it is, as a category.
+    /// Returns whether the column is passed to the learner as a native categorical feature.
     pub fn takes_categories(&self, column: &str) -> bool {
         let last = self.steps.iter().find(|step| step.id == CATEGORIES && step.place == CATEGORIES);
         last.is_some_and(|step| step.what.ops().iter().any(|op| op.writes().contains(&column)))
     }
 }
 
-/// A row-wise SQL expression as planned.
+/// The properties of a planned row-wise SQL expression.
 pub struct Expression {
     /// Columns that it reads, in the order of first appearance.
     pub reads: Vec<String>,
@@ -58,12 +61,12 @@ pub struct Expression {
     pub ty: Type,
 }
 
-/// Whoever understands SQL.
+/// Plans SQL expressions. The trait keeps this crate independent of DataFusion.
 pub trait Sql {
-    /// Plans an expression over columns that can be read.
+    /// Plans an expression over the given columns.
     ///
     /// # Errors
-    /// It is not row-wise, or cannot be planned.
+    /// Fails if the expression is invalid or not row-wise.
     fn plan(
         &self,
         path: &str,
@@ -73,30 +76,31 @@ pub trait Sql {
     ) -> Result<Expression, JobError>;
 }
 
-/// Where the walk stands.
+/// The state of feature planning, which each step updates in turn.
 pub struct Planner<'a> {
     /// The job.
     pub job: &'a Job,
     /// Plans expressions.
     pub sql: &'a dyn Sql,
-    /// The columns here.
+    /// The schema at the current step.
     pub frame: Frame,
-    /// Place of the step: `features[2].one_hot`.
+    /// Key path of the current step, such as `features[2].one_hot`.
     pub place: String,
-    /// What is wrong so far.
+    /// Errors found so far.
     pub errors: Vec<JobError>,
     warnings: Vec<String>,
     notes: BTreeMap<String, String>,
-    /// A column's type is unknown after an error: errors that would follow from it are not shown.
+    /// Set when an error has left a column's type unknown. Follow-up errors are then suppressed.
     pub broken: bool,
-    /// See [`Plan::transform_target`].
+    /// See [`FeaturePlan::transform_target`].
     pub(super) transform_target: Option<TargetType>,
 }
 
-/// Validates the steps of a job over the columns before the first one; `errors` are those that were found in them.
+/// Validates and plans a job's feature steps. `frame` is the schema before the first step, and `errors` are the errors
+/// already found in it.
 ///
 /// # Errors
-/// Every error, with its place in the job file.
+/// Returns all errors, each with its key path in the job file.
 pub fn plan(job: &Job, frame: Frame, errors: Vec<JobError>, sql: &dyn Sql) -> Result<Plan, Vec<JobError>> {
     let (inputs, roles) = (frame.inputs(), frame.cols.clone());
     let mut planner = Planner {
@@ -136,7 +140,7 @@ impl Planner<'_> {
         self.place = format!("features[{index}].{}", step.name);
         let planned = match steps::STEPS.iter().find(|row| row.name == step.name) {
             Some(row) => (row.plan)(&step.args, self).map_err(|e| e.to_string()),
-            None => Err(format!("`{}` is not a step", step.name)),
+            None => Err(format!("unknown feature step `{}`", step.name)),
         };
         match planned {
             Ok(planned) => {
@@ -144,31 +148,34 @@ impl Planner<'_> {
                 out.extend(planned.into_iter().map(step));
             }
             Err(message) => {
-                self.errors.push(JobError::at(&self.place, message).hint("`sheaf steps` shows what there is"));
+                self.errors.push(JobError::at(&self.place, message).hint("run `sheaf steps` to list the available steps"));
                 self.broken = true;
             }
         }
     }
 
-    /// Notes an error at a key of the step.
+    /// Records an error at a key of the current step.
     pub fn error(&mut self, key: &str, message: impl Into<String>, hint: impl Into<String>) {
         self.errors.push(JobError::at(format!("{}.{key}", self.place), message).hint(hint));
     }
 
-    /// Names of numeric columns; `*` leaves out declared codes.
+    /// Resolves patterns to numeric columns. Wildcards skip columns that are declared categorical.
     pub fn numbers(&mut self, columns: &[String]) -> Vec<String> {
         let wild = |c: &Col| c.ty().is_some_and(Type::is_number) && !c.categorical;
         self.select(columns, wild, |c| c.ty().is_some_and(Type::is_numeric_feature), "numeric columns", false)
     }
 
-    /// Names of columns of categories; `*` takes text, booleans and declared codes. `roles` as in [`Planner::select`].
+    /// Resolves patterns to categorical columns. Wildcards match strings, booleans and columns that are declared
+    /// categorical. See [`FeaturePlanner::select`] for `allow_roles`.
     pub fn categories_of(&mut self, columns: &[String], roles: bool) -> Vec<String> {
         let wild = |c: &Col| c.categorical || matches!(c.ty(), Some(Type::Text | Type::Bool));
-        self.select(columns, wild, |c| c.ty().is_some_and(Type::is_category), "text, bool, integer and date columns", roles)
+        self.select(columns, wild, |c| c.ty().is_some_and(Type::is_category), "string, boolean, integer or date columns", roles)
     }
 
-    /// Resolves patterns: wildcards take features for which `wild` holds, names must pass `fits`.
-    /// `roles`: whether role columns other than the target may be named (the step only reads them).
+    /// Resolves patterns to column names. Wildcards match the features that satisfy `matches_wildcard`, and every
+    /// selected column must satisfy `is_supported`, which `expected` describes for error messages.
+    ///
+    /// `allow_roles` permits role columns other than the target, for steps that only read their input.
     pub fn select(
         &mut self,
         patterns: &[String],
@@ -186,7 +193,7 @@ impl Planner<'_> {
         selected.picked
     }
 
-    /// Whether a named column is there and fits; the error is noted.
+    /// Returns whether a column exists and is valid input for the step. Records an error otherwise.
     pub fn check(&mut self, path: &str, name: &str, fits: impl Fn(&Col) -> bool, takes: &str, roles: bool) -> bool {
         let Some(col) = self.frame.get(name) else {
             if !self.broken {
@@ -196,14 +203,14 @@ impl Planner<'_> {
         };
         let error = match &col.role {
             Some(role) if !roles || role == "target" => {
-                let message = format!("column `{name}` has the role {role} and is no feature");
-                let hint = "a role column is never a feature; name feature columns only, or make a new column in a sql step";
+                let message = format!("column `{name}` has the role {role} and cannot be used as a feature");
+                let hint = "list only feature columns, or derive a new column from it in a sql step";
                 Some(JobError::at(path, message).hint(hint))
             }
             _ if fits(col) => None,
             _ => {
-                let message = format!("column `{name}` is {}; this takes {takes}", col.kind.name());
-                Some(JobError::at(path, message).hint("leave it out, or cast it in a sql step before"))
+                let message = format!("column `{name}` is {}, but this step requires {takes}", col.kind.name());
+                Some(JobError::at(path, message).hint("remove it from the step, or cast it in an earlier sql step"))
             }
         };
         let fine = error.is_none();
@@ -211,17 +218,17 @@ impl Planner<'_> {
         fine
     }
 
-    /// Adds a column that a step makes beside the old ones.
+    /// Adds a new output column. Records an error if the name is taken.
     pub fn add(&mut self, col: Col) {
         if self.frame.get(&col.name).is_some() {
-            let error = JobError::at(&self.place, format!("the step makes `{}`, but such a column is already there", col.name));
-            self.errors.push(error.hint("rename or drop the old one first"));
+            let error = JobError::at(&self.place, format!("output column `{}` already exists", col.name));
+            self.errors.push(error.hint("rename or drop the existing column first"));
         } else {
             self.frame.put(col);
         }
     }
 
-    /// A column changed in place: it is a feature (again) and holds `kind`.
+    /// Records that a column is transformed in place into `kind`, and marks it as a feature.
     pub fn replace(&mut self, name: &str, kind: Kind) {
         if let Some(col) = self.frame.get_mut(name) {
             col.kind = kind;
@@ -229,7 +236,7 @@ impl Planner<'_> {
         }
     }
 
-    /// The same of a column that held categories, whose codes are codes no more.
+    /// Like [`Self::replace`], but also clears the column's `categorical` flag, because the categories are now encoded.
     pub fn encode(&mut self, name: &str, kind: Kind) {
         self.replace(name, kind);
         if let Some(col) = self.frame.get_mut(name) {
@@ -237,7 +244,7 @@ impl Planner<'_> {
         }
     }
 
-    /// A column that was made into others: no feature any more, but steps can still read it.
+    /// Removes a step's input column from the feature set. Later steps can still read it.
     pub fn consume(&mut self, name: &str) {
         if let Some(col) = self.frame.get_mut(name)
             && col.role.is_none()
@@ -247,12 +254,12 @@ impl Planner<'_> {
         }
     }
 
-    /// Notes what happened to a column last.
+    /// Records the latest change to a column, for display in plans.
     pub fn note(&mut self, name: &str, words: String) {
         self.notes.insert(name.to_string(), words);
     }
 
-    /// Vectors that are left become their numbers.
+    /// Expands each remaining vector feature into one column per element.
     fn vectors(&mut self, out: &mut Vec<PlannedStep>) {
         let left = self.frame.features().filter(|col| col.ty() == Some(Type::Vector)).map(|col| col.name.clone());
         for column in left.collect::<Vec<_>>() {
@@ -261,7 +268,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Text and declared codes that are left become indices of their values, for a learner that takes them so.
+    /// Encodes the remaining string and categorical features as category indices, if the learner supports categorical
+    /// features natively.
     fn categories(&mut self, out: &mut Vec<PlannedStep>) {
         let taken = self.job.train.as_ref().is_some_and(|train| takes_text(&train.algorithm));
         let left = |c: &&Col| c.categorical || c.ty() == Some(Type::Text);
@@ -275,7 +283,7 @@ impl Planner<'_> {
         out.push(PlannedStep { id: CATEGORIES.into(), place: CATEGORIES.into(), what: one_hot::as_learnt(CATEGORIES, columns) });
     }
 
-    /// What no learner can take must not be left among the features.
+    /// Records errors for features that the learner cannot use, and warnings for suspicious ones.
     fn left_over(&mut self) {
         let Some(train) = &self.job.train else { return };
         if self.broken {
@@ -294,31 +302,31 @@ impl Planner<'_> {
     }
 }
 
-/// Id and place of the step that no job names: categories as the learner takes them.
+/// ID and path of the implicit step that encodes native categorical features.
 const CATEGORIES: &str = "categories";
 
-/// The same of vectors.
+/// ID and path of the implicit step that expands vectors.
 const VECTORS: &str = "vectors";
 
-/// Why a column cannot stay a feature.
+/// Returns an error if a column cannot be used as a feature.
 fn unfit(col: &Col, algorithm: &str) -> Option<JobError> {
     let remedy = match &col.kind {
         Kind::Plain(Type::Text) => "encode it with one_hot or hash, list it in columns.ignore, or drop it",
-        Kind::Plain(Type::Date | Type::Timestamp) => "take it apart with date_parts, list it in columns.ignore, or drop it",
-        Kind::Plain(_) if col.categorical => "its integers are codes: encode it with one_hot or hash, or drop it",
+        Kind::Plain(Type::Date | Type::Timestamp) => "extract features from it with date_parts, list it in columns.ignore, or drop it",
+        Kind::Plain(_) if col.categorical => "its integers are category codes: encode it with one_hot or hash, or drop it",
         Kind::Other(_) => "list it in columns.ignore, or cast it in `prepare`",
         _ => return None,
     };
     let what = if col.categorical { "categorical".to_string() } else { col.kind.name() };
-    Some(JobError::at("features", format!("column `{}` is {what}, which {algorithm} cannot take", col.name)).hint(remedy))
+    Some(JobError::at("features", format!("column `{}` is {what}, which {algorithm} does not support", col.name)).hint(remedy))
 }
 
-/// Columns that work but are likely a slip.
+/// Returns a warning if a feature is valid but probably a mistake.
 fn suspect(col: &Col) -> Option<String> {
     let name = &col.name;
     match col.ty()? {
         Type::Decimal(digits, _) if digits > 15 => {
-            Some(format!("column `{name}` is {}: digits beyond the fifteenth are lost as a feature", col.kind.name()))
+            Some(format!("column `{name}` is {}: as a feature it retains only 15 significant digits", col.kind.name()))
         }
         ty if ty.is_integer() && looks_like_id(name) => Some(format!(
             "feature `{name}` looks like an identifier; list it in columns.key, columns.ignore or columns.categorical if it is one"
@@ -332,7 +340,7 @@ fn looks_like_id(name: &str) -> bool {
     lower == "id" || lower.ends_with("_id") || lower.starts_with("id_") || name.ends_with("Id") || name.ends_with("ID")
 }
 
-/// Whether an algorithm can learn from text columns as they are.
+/// Returns whether an algorithm supports string columns natively.
 fn takes_text(algorithm: &str) -> bool {
     sheaf_learn::registry::learner(algorithm).is_ok_and(|entry| entry.takes_text)
 }

@@ -1,4 +1,5 @@
-//! What the scaling steps share: `(x − shift) · scale` of each column, with constants from the training rows.
+//! Feature scaling: shared planning for the steps that compute `(x − shift) · scale` with constants fitted on the
+//! training rows.
 
 use super::facts::{Facts, Measured, NotFitted, Statistic};
 use super::frame::Kind;
@@ -7,7 +8,7 @@ use super::plan::Planner;
 use super::step::Planned;
 use super::types::Type;
 
-/// Plans a step that learns (shift, scale) of each column.
+/// Plans a step that fits a shift and a scale for each column. `constants` computes them from `statistic`.
 pub(super) fn plan(
     planner: &mut Planner<'_>,
     label: &str,
@@ -30,8 +31,10 @@ pub(super) fn plan(
     })]
 }
 
-/// Plans a step that learns from moments. A column that is constant in the training rows gets scale 0, so that it is 0
-/// everywhere, with a warning unless a step made it to say where values were missing.
+/// Plans a scaling step whose constants are computed from moments.
+///
+/// A column that is constant in the training rows gets scale 0, so its output is always 0. This raises a warning unless
+/// the column is a missing-value indicator.
 pub(super) fn by_moments(
     planner: &mut Planner<'_>,
     label: &str,
@@ -45,7 +48,7 @@ pub(super) fn by_moments(
             return Ok(constants(&m));
         }
         if !quiet.iter().any(|name| name == column) {
-            facts.warn(column, "is constant in the training rows; as a feature it is 0");
+            facts.warn(column, "is constant in the training rows and is scaled to 0");
         }
         Ok((m.min, 0.0))
     })

@@ -1,5 +1,6 @@
-//! A kind of feature step: one row, from which its reading, the JSON Schema, `sheaf steps` and the reference in docs/ are
-//! made, and the function that plans it.
+//! Feature step definitions and their planned and fitted forms.
+//!
+//! One [`StepDefinition`] drives the job file parser, the JSON Schema, `sheaf steps` and the reference documentation.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,41 +15,42 @@ use super::frame::Col;
 use super::op::Op;
 use super::plan::Planner;
 
-/// A feature step as people write it, and what becomes of it.
+/// The definition of a kind of feature step: its syntax in job files and its planning function.
 #[derive(Debug)]
 pub struct Step {
     /// Name in job files.
     pub name: &'static str,
-    /// What it does.
+    /// User-facing description.
     pub doc: &'static str,
-    /// What it takes.
+    /// The form of the step's arguments.
     pub takes: Takes,
-    /// What other tools call it: taken for it, with a note.
+    /// Names that other tools use for this step. They are accepted with a note.
     pub same: &'static [&'static str],
-    /// Says what the step does to the columns that are there, and notes every error: [`planned`] of its arguments.
+    /// Applies the step to the schema and records all errors. This is [`plan_arguments`] for the step's argument type.
     pub plan: fn(&Value, &mut Planner<'_>) -> Result<Vec<Planned>, serde_json::Error>,
 }
 
-/// What a step takes.
+/// The form of a step's arguments in a job file.
 #[derive(Debug)]
 pub enum Takes {
-    /// Columns, and more beside them. Where nothing else must be said, the columns alone will do. The function makes of
-    /// what was written what a job keeps: [`as_written`], as a rule.
+    /// Named parameters, starting with `columns`. If no other parameter is required, the columns may be given without
+    /// the key. The function validates the parsed arguments and converts them to the form stored in the job. Most steps
+    /// use [`store_unchanged`].
     Keys(&'static [Param], fn(Written) -> Result<Value, Refusal>),
-    /// Expressions by the column that they make.
+    /// A map from output column names to SQL expressions.
     Expressions,
-    /// New names by the old ones.
+    /// A map from old column names to new ones.
     Names,
 }
 
-/// What was written of a step's keys, each in its range; what was not, as its row has it, or null.
+/// A step's arguments after range validation. An omitted parameter has its default value, or null.
 pub type Written = Map<String, Value>;
 
-/// A key whose value does not go with the others: what is wrong, and the remedy.
+/// An invalid combination of arguments: the offending key, the message and the hint.
 pub type Refusal = (&'static str, &'static str, &'static str);
 
-/// The columns of a step; the first row of each.
-pub const COLUMNS: Param = row("columns", Range::Columns, Unsaid::Needed, "names, `*`, `prefix_*` and `-name`").same(&[
+/// The `columns` parameter, which is the first parameter of each step.
+pub const COLUMNS: Param = row("columns", Range::Columns, Unsaid::Needed, "column names or patterns: `*`, `prefix_*`, and `-name` to exclude a column").same(&[
     "column",
     "cols",
     "input_col",
@@ -57,46 +59,47 @@ pub const COLUMNS: Param = row("columns", Range::Columns, Unsaid::Needed, "names
     "features",
 ]);
 
-/// A job keeps what was written.
+/// Stores the parsed arguments in the job without further validation.
 ///
 /// # Errors
-/// None.
+/// Never fails.
 pub fn as_written(written: Written) -> Result<Value, Refusal> {
     Ok(Value::Object(written))
 }
 
-/// The arguments of a step in its own type.
+/// The typed arguments of a feature step.
 pub trait Arguments: DeserializeOwned {
-    /// Takes the columns, changes the frame, and notes every error.
+    /// Resolves the step's columns, updates the schema and records all errors.
     fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned>;
 }
 
-/// [`Step::plan`] of a type of arguments.
+/// Implements [`StepDefinition::plan`] for the argument type `A`.
 ///
 /// # Errors
-/// They are not of that type.
+/// Fails if the arguments cannot be deserialized as `A`.
 pub fn planned<A: Arguments>(args: &Value, planner: &mut Planner<'_>) -> Result<Vec<Planned>, serde_json::Error> {
     Ok(A::deserialize(args)?.plan(planner))
 }
 
-/// Arguments of steps that take columns and nothing else.
+/// Arguments of steps whose only parameter is `columns`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Columns {
     pub columns: Vec<String>,
 }
 
-/// Part of a step, planned.
+/// One planned part of a feature step.
 #[derive(Debug, Clone)]
 pub enum Planned {
-    /// It is known without looking at rows.
+    /// Operations that need no fitting.
     Ready(Vec<Op>),
-    /// Its constants come from the training rows.
+    /// Operations whose constants are fitted on the training rows.
     Learn(Learn),
 }
 
 impl Planned {
-    /// Operations with blank constants, which `fit` sets one by one from a statistic of these columns.
+    /// Creates an action from operations with placeholder constants. `fit` fills in each operation from the statistic
+    /// of `columns`.
     pub fn learn(
         label: impl Into<String>,
         statistic: Statistic,
@@ -107,7 +110,8 @@ impl Planned {
         Planned::Learn(Learn { label: label.into(), statistic, columns, ops, fit: Arc::new(fit), change: None })
     }
 
-    /// Other features, as a statistic of these columns says; the frame is as it was until that is known.
+    /// Creates an action whose output columns depend on the statistic of `columns`. The schema is unchanged until the
+    /// action is fitted.
     pub fn change(
         label: impl Into<String>,
         statistic: Statistic,
@@ -119,7 +123,7 @@ impl Planned {
         Planned::Learn(Learn { label, statistic, columns, ops: Vec::new(), fit, change })
     }
 
-    /// The operations; of what is still to be learnt the constants are blank.
+    /// Returns the operations. Those that are not fitted yet have placeholder constants.
     pub fn ops(&self) -> &[Op] {
         match self {
             Planned::Ready(ops) => ops,
@@ -128,44 +132,44 @@ impl Planned {
     }
 }
 
-/// Sets the constants of an operation.
+/// Fills in the constants of an operation.
 type Fit = dyn Fn(&mut Op, &mut Facts<'_>) -> Result<(), NotFitted> + Send + Sync;
 
-/// Says what becomes of the features.
+/// Computes a data-dependent change to the feature set.
 type Changed = dyn Fn(&mut Facts<'_>) -> Result<Change, NotFitted> + Send + Sync;
 
-/// Features that are there, and those that are no more.
+/// A data-dependent change to the feature set.
 #[derive(Debug, Default)]
 pub struct Change {
-    /// What makes the new ones.
+    /// Operations that create the new features.
     pub ops: Vec<Op>,
-    /// Columns that are no features any more.
+    /// Columns to remove from the feature set.
     pub left_out: Vec<String>,
 }
 
-/// What was learnt for a step.
+/// The result of fitting a step.
 #[derive(Debug)]
 pub struct Learnt {
-    /// The operations with what was measured.
+    /// The operations, with their fitted constants.
     pub ops: Vec<Op>,
-    /// Columns that are features now, and were not planned.
+    /// New feature columns that were not known during planning.
     pub made: Vec<Col>,
-    /// Columns that are no features any more.
+    /// Columns to remove from the feature set.
     pub left_out: Vec<String>,
-    /// What deserves a look.
+    /// Warnings raised while fitting.
     pub warnings: Vec<String>,
 }
 
 /// Operations whose constants come from a statistic of the training rows.
 #[derive(Clone)]
 pub struct Learn {
-    /// As progress shows it: `impute (median)`.
+    /// Label for progress output, such as `impute (median)`.
     pub label: String,
-    /// What is measured.
+    /// The statistic to compute.
     pub statistic: Statistic,
-    /// Of which columns.
+    /// The columns to compute it for.
     pub columns: Vec<String>,
-    /// The operations with blank constants.
+    /// The operations, with placeholder constants.
     pub ops: Vec<Op>,
     fit: Arc<Fit>,
     change: Option<Arc<Changed>>,
@@ -173,15 +177,15 @@ pub struct Learn {
 
 impl fmt::Debug for Learn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Learn").field("label", &self.label).field("ops", &self.ops).finish_non_exhaustive()
+        f.debug_struct("UnfittedStep").field("label", &self.label).field("ops", &self.ops).finish_non_exhaustive()
     }
 }
 
 impl Learn {
-    /// What the step comes to by what was measured.
+    /// Fits the step from the computed statistic.
     ///
     /// # Errors
-    /// Nothing can be learnt from a column.
+    /// Fails if a column's values are unsuitable for the step.
     pub fn fit(&self, place: &str, result: Value) -> Result<Learnt, NotFitted> {
         let mut facts = Facts::read(place, &self.statistic, result)?;
         let mut ops = self.ops.clone();

@@ -1,19 +1,20 @@
-//! A fitted step as pipelines keep it, and as those of model format 1 kept it: by kinds of step in place of row operations.
+//! Serialization of fitted feature steps. Also reads model format 1, which stored kinds of steps instead of row
+//! operations.
 
 use serde::{Deserialize, Serialize};
 
 use super::op::{Affine, DatePart, Fill, Hashed, Op, Slots, SqlColumn};
 use super::types::Type;
 
-/// A feature step with everything that was learnt for it.
+/// A feature step with all of its fitted constants.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Stored")]
 pub struct FittedStep {
-    /// Id of the step in the job.
+    /// ID of the step in the job.
     pub id: String,
-    /// Place in the job file, for messages: `features[2].one_hot`.
+    /// Key path in the job file, such as `features[2].one_hot`. Used in messages.
     pub place: String,
-    /// What it does, in order.
+    /// The step's operations, in order.
     pub ops: Vec<Op>,
 }
 
@@ -33,7 +34,7 @@ impl From<Stored> for FittedStep {
     }
 }
 
-/// The kinds of fitted step of format 1.
+/// The kinds of fitted step in model format 1.
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Fitted {
@@ -78,7 +79,7 @@ impl Fitted {
     }
 }
 
-/// Each part of each column as `<column>_<part>`.
+/// Returns one operation for each column and date part, with the output name `<column>_<part>`.
 pub(super) fn date_parts(columns: &[String], parts: &[DatePart], zone: Option<&str>) -> Vec<Op> {
     let of = |column: &String, part: DatePart| Op::Part {
         column: column.clone(),

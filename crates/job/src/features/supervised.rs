@@ -11,7 +11,7 @@ use super::plan::Planner;
 use super::types::Type;
 use crate::Job;
 
-/// How supervised steps read the target column.
+/// The type that supervised steps read the target column as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TargetType {
     /// Continuous values.
@@ -48,7 +48,7 @@ impl Planner<'_> {
         // An unknown column is reported with the `columns` section.
         let column = self.frame.get(name)?;
         if !column.ty().is_some_and(|ty| ty.is_numeric_feature() || ty == Type::Text) {
-            let message = format!("target `{name}` has type {}; it must be numeric, boolean or text", column.kind.name());
+            let message = format!("target `{name}` has type {}; it must be numeric, boolean or string", column.kind.name());
             self.error(key, message, "cast it in `prepare`, or name another column");
             return None;
         }

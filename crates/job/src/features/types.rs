@@ -1,4 +1,4 @@
-//! The column types that features know: every Arrow type is one of them or cannot be used.
+//! The column types that feature steps support, and their mapping to Arrow types.
 
 use std::sync::Arc;
 
@@ -6,15 +6,15 @@ use arrow_schema::{DataType, Field, TimeUnit};
 use chrono::{NaiveDate, NaiveDateTime};
 use serde::{Deserialize, Serialize};
 
-/// A column's type. Written as `int64`, `utf8`, `decimal(10,2)` … in pipelines.
+/// The type of a column. Pipelines serialize it by name, such as `int64`, `utf8` or `decimal(10,2)`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub enum Type {
-    /// true or false.
+    /// Boolean.
     Bool,
-    /// Signed integer of so many bits.
+    /// Signed integer with the given number of bits.
     Int(u8),
-    /// Unsigned integer of so many bits.
+    /// Unsigned integer with the given number of bits.
     UInt(u8),
     /// 32-bit float.
     Float32,
@@ -22,7 +22,7 @@ pub enum Type {
     Float64,
     /// Decimal with precision and scale, at most 38 digits.
     Decimal(u8, i8),
-    /// Text of any Arrow layout.
+    /// String, in any Arrow layout.
     Text,
     /// Days since 1970-01-01.
     Date,
@@ -33,7 +33,8 @@ pub enum Type {
 }
 
 impl Type {
-    /// The type of an Arrow column; `None` for binary ones, and for nested ones but lists of numbers.
+    /// Converts an Arrow type. Returns `None` for unsupported types, such as binary and nested types other than numeric
+    /// lists.
     pub fn of(data_type: &DataType) -> Option<Type> {
         Some(match data_type {
             DataType::Boolean => Type::Bool,
@@ -57,7 +58,7 @@ impl Type {
         })
     }
 
-    /// The Arrow type that values are cast to.
+    /// Returns the Arrow type that values are cast to.
     pub fn arrow(self) -> DataType {
         match self {
             Type::Bool => DataType::Boolean,
@@ -79,7 +80,7 @@ impl Type {
         }
     }
 
-    /// Name as written in pipelines and plans.
+    /// Returns the name used in pipelines and plans.
     pub fn name(self) -> String {
         match self {
             Type::Bool => "bool".into(),
@@ -95,7 +96,7 @@ impl Type {
         }
     }
 
-    /// The type of a name.
+    /// Parses a type name.
     pub fn parse(name: &str) -> Option<Type> {
         let fixed = [Type::Bool, Type::Float32, Type::Float64, Type::Text, Type::Date, Type::Timestamp, Type::Vector];
         let sized = [8, 16, 32, 64].into_iter().flat_map(|b| [Type::Int(b), Type::UInt(b)]);
@@ -106,28 +107,29 @@ impl Type {
         Some(Type::Decimal(p.parse().ok()?, s.parse().ok()?))
     }
 
-    /// Integers, floats and decimals.
+    /// Returns true for integers, floats and decimals.
     pub fn is_number(self) -> bool {
         self.is_integer() || matches!(self, Type::Float32 | Type::Float64 | Type::Decimal(..))
     }
 
-    /// Signed and unsigned integers.
+    /// Returns true for signed and unsigned integers.
     pub fn is_integer(self) -> bool {
         matches!(self, Type::Int(_) | Type::UInt(_))
     }
 
-    /// What may be a numeric feature as it is: numbers, and booleans as 0 and 1.
+    /// Returns true for types that can be used directly as numeric features: numbers, and booleans as 0 and 1.
     pub fn is_numeric_feature(self) -> bool {
         self.is_number() || self == Type::Bool
     }
 
-    /// What can stand as a category or be hashed: text, booleans, integers, dates, timestamps.
+    /// Returns true for types that can be used as categories or hashed: strings, booleans, integers, dates and
+    /// timestamps.
     pub fn is_category(self) -> bool {
         self.is_integer() || matches!(self, Type::Text | Type::Bool | Type::Date | Type::Timestamp)
     }
 
-    /// Whether a text is the canonical one of a value of this type. Decimals have none: they become floats before anything
-    /// replaces them.
+    /// Returns whether `text` is the canonical string of a value of this type. This is always false for decimals, which
+    /// are converted to floats before imputation.
     pub fn holds(self, text: &str) -> bool {
         match self {
             Type::Text => true,
@@ -148,13 +150,14 @@ impl Type {
         }
     }
 
-    /// Whether a column of type `other` may stand in where this type was trained on.
+    /// Returns whether a column of type `other` can be scored by a model that was trained on this type.
     pub fn accepts(self, other: Type) -> bool {
         self == other
             || (self.is_integer() && other.is_integer())
-            // Where a value is missing pandas makes floats of whole numbers; a fraction is an error once it is met.
+            // pandas converts integer columns with missing values to floats. A fractional value is rejected when it is
+            // read.
             || (self.is_integer() && matches!(other, Type::Float32 | Type::Float64))
-            // Booleans are 0 and 1 wherever they are numbers.
+            // Booleans are treated as 0 and 1.
             || (matches!(self, Type::Float32 | Type::Float64) && other.is_numeric_feature())
             || matches!((self, other), (Type::Decimal(_, scale), Type::Decimal(_, theirs)) if theirs <= scale)
             || matches!((self, other), (Type::Decimal(..), Type::Int(_)))
@@ -174,12 +177,12 @@ impl TryFrom<String> for Type {
     }
 }
 
-/// Name of any Arrow type, as messages show it.
+/// Returns the name of any Arrow type for use in messages.
 pub fn type_name(data_type: &DataType) -> String {
     Type::of(data_type).map_or_else(|| data_type.to_string().to_lowercase(), Type::name)
 }
 
-/// Canonical text of a float: `1`, `0.1`, `-2.5`; −0 is `0`.
+/// Formats a float as its canonical string, such as `1`, `0.1` or `-2.5`. Negative zero becomes `0`.
 pub fn float(value: f64) -> String {
     if value == 0.0 { "0".into() } else { format!("{value}") }
 }

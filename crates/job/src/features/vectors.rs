@@ -1,4 +1,4 @@
-//! Vectors that are left as features: each of their numbers becomes one, since learners take numbers.
+//! Expansion of vector features into one scalar feature per element, because learners require scalars.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use super::op::{Op, SqlColumn};
 use super::step::{Change, Planned};
 use super::types::Type;
 
-/// Most numbers of a vector.
+/// Maximum length of a vector.
 const MOST_NUMBERS: f64 = 65_536.0;
 
-/// Measures how long the vectors of a column are, and takes them apart.
+/// Plans two actions: computing the length of each vector, and expanding the vectors into columns.
 pub(super) fn taken_apart(column: &str) -> [Planned; 2] {
     let length = format!("{column}_length");
     let expression = format!("CAST(array_length(\"{}\") AS BIGINT)", column.replace('"', "\"\""));
@@ -31,18 +31,18 @@ pub(super) fn taken_apart(column: &str) -> [Planned; 2] {
     [Planned::Ready(vec![Op::Sql(measured)]), Planned::change("vectors", Statistic::Moments, columns, elements)]
 }
 
+/// Returns the length of the vectors, which must be the same in all training rows.
 fn size(column: &str, length: &str, facts: &Facts<'_>) -> Result<u32, NotFitted> {
     let measured = facts.moments(length)?;
     if measured.min != measured.max {
         return Err(NotFitted::Data(format!(
-            "the vectors of column `{column}` have {} to {} numbers, and a feature needs as many in every row; cut or fill them in `prepare`, \
-             for example `array_resize({column}, {0}, 0.0)`",
+            "the vectors in column `{column}` have {} to {} elements, but a feature must have the same length in every row; truncate or pad them in `prepare`, for example `array_resize({column}, {0}, 0.0)`",
             measured.min, measured.max
         )));
     }
     if !(1.0..=MOST_NUMBERS).contains(&measured.max) {
         return Err(NotFitted::Data(format!(
-            "the vectors of column `{column}` have {} numbers; from 1 to {MOST_NUMBERS} are possible",
+            "the vectors in column `{column}` have {} elements; the length must be from 1 to {MOST_NUMBERS}",
             measured.max
         )));
     }

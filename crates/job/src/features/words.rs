@@ -1,4 +1,4 @@
-//! What the steps of texts share: the keys that say what a word is, and the lists of stop words.
+//! Tokenization settings shared by the text feature steps: token pattern, n-grams and stop words.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Param, Range, Unsaid, row};
@@ -9,12 +9,12 @@ use super::op::{Counted, Norm, Op, Terms, Words};
 use super::plan::Planner;
 use super::types::Type;
 
-pub(super) const LOWERCASE: Param = row("lowercase", Range::Flag, Unsaid::Is("true"), "upper case counts for nothing");
+pub(super) const LOWERCASE: Param = row("lowercase", Range::Flag, Unsaid::Is("true"), "convert text to lower case before tokenizing");
 pub(super) const PATTERN: Param = row(
     "pattern",
     Range::Text("a regular expression"),
-    Unsaid::Depends("words as Unicode has them (UAX 29)"),
-    r"what a word is, or its first group. `\b\w\w+\b` is scikit-learn's, `\S+` what Spark's Tokenizer splits into",
+    Unsaid::Depends("Unicode word boundaries (UAX 29)"),
+    r"the pattern that matches a token; if it has a capture group, the first group is the token. scikit-learn uses `\b\w\w+\b`, and `\S+` matches Spark's Tokenizer",
 )
 .same(&["token_pattern", "regex"]);
 pub(super) const STOP_WORDS: Param = row(
@@ -24,21 +24,21 @@ pub(super) const STOP_WORDS: Param = row(
         r#"{"oneOf": [{"type": "string", "minLength": 1}, {"type": "array", "items": {"type": "string", "minLength": 1}, "minItems": 1}]}"#,
     ),
     Unsaid::Depends("none"),
-    "words that are left out; of languages the lists of NLTK",
+    "words to ignore; a language name selects its NLTK stop word list",
 );
 pub(super) const NGRAMS: Param = row(
     "ngrams",
     Range::Other(
-        "a whole number from 1 to 10, or the least and the largest: [1, 2]",
+        "an integer from 1 to 10, or a range such as [1, 2]",
         r#"{"oneOf": [{"type": "integer", "minimum": 1, "maximum": 10}, {"type": "array", "items": {"type": "integer", "minimum": 1, "maximum": 10}, "minItems": 2, "maxItems": 2}]}"#,
     ),
     Unsaid::Is("1"),
-    "how many words a term has, side by side",
+    "number of consecutive words in a term",
 )
 .same(&["ngram_range", "n"]);
 pub(super) const NORM: Range = Range::Word(&["l1", "l2", "none"]);
 
-/// One value, or several.
+/// A single value or a list of values.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(untagged)]
 pub(super) enum Several<T> {
@@ -55,7 +55,7 @@ impl<T> Several<T> {
     }
 }
 
-/// What all of these steps are told; the keys of one alone are as they are unsaid in the others.
+/// The union of the arguments of the bag-of-words steps. A key that a step does not have takes its default.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Spoken {
@@ -85,7 +85,7 @@ pub(super) struct Spoken {
 }
 
 impl Spoken {
-    /// The text columns, and the operation of each without what is learnt; errors are noted.
+    /// Returns the text columns, an unfitted operation for each, and the tokenization settings. Records any errors.
     pub fn operations(&self, planner: &mut Planner<'_>, terms: &Terms) -> (Vec<String>, Vec<Op>, Analysis) {
         let columns = texts(planner, &self.columns);
         let ngrams = match self.ngrams.clone().list()[..] {
@@ -113,13 +113,13 @@ impl Spoken {
     }
 }
 
-/// Names of columns of texts; errors are noted.
+/// Resolves patterns to string columns. Records any errors.
 pub(super) fn texts(planner: &mut Planner<'_>, columns: &[String]) -> Vec<String> {
     let is_text = |column: &Col| column.ty() == Some(Type::Text) && !column.categorical;
     planner.select(columns, is_text, |column| column.ty() == Some(Type::Text), "text columns", false)
 }
 
-/// How terms are taken from a text; errors are noted.
+/// Builds and validates the tokenization settings. Records any errors.
 pub(super) fn analysis(
     planner: &mut Planner<'_>,
     lowercase: bool,
@@ -139,12 +139,12 @@ pub(super) fn analysis(
     let analysis = Analysis { lowercase, pattern, stop_words, ngrams, normalize: true };
     if let Err(message) = Analyzer::new(&analysis) {
         let lengths = ngrams.0 == 0 || ngrams.0 > ngrams.1 || ngrams.1 > LONGEST;
-        planner.error(if lengths { "ngrams" } else { "pattern" }, message, "`sheaf steps` shows what there is");
+        planner.error(if lengths { "ngrams" } else { "pattern" }, message, "run `sheaf steps` to see the valid values");
     }
     analysis
 }
 
-/// Languages with a list of stop words, by name and code.
+/// Names and ISO codes of the languages that have a stop word list.
 #[rustfmt::skip]
 const LANGUAGES: &[(&str, &str)] = &[
     ("albanian", "sq"), ("arabic", "ar"), ("azerbaijani", "az"), ("basque", "eu"), ("belarusian", "be"), ("bengali", "bn"),
@@ -155,7 +155,7 @@ const LANGUAGES: &[(&str, &str)] = &[
     ("turkish", "tr"), ("uzbek", "uz"),
 ];
 
-/// The stop words of a language, if it is called so.
+/// Returns the stop words of the language with this name, ignoring case.
 pub fn language(name: &str) -> Option<&'static [&'static str]> {
     let (_, code) = LANGUAGES.iter().find(|(language, _)| language.eq_ignore_ascii_case(name))?;
     stop_words::lookup(code)

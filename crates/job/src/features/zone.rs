@@ -1,4 +1,4 @@
-//! Time zones: whose clock the parts of a timestamp are read from.
+//! Time zones for extracting date parts from timestamps.
 
 use chrono::{DateTime, Offset, TimeZone};
 use chrono_tz::{TZ_VARIANTS, Tz};
@@ -9,9 +9,9 @@ use super::plan::Planner;
 
 pub(super) const ZONE: Param = row(
     "zone",
-    Range::Text("a time zone: Europe/Berlin, or +02:00"),
+    Range::Text("a time zone, such as Europe/Berlin or +02:00"),
     Unsaid::Is("UTC"),
-    "whose clock timestamps are read from, summer time included; dates are taken as they are",
+    "the time zone that timestamps are converted to, including daylight saving time; dates are not converted",
 )
 .same(&["timezone", "tz", "time_zone"]);
 
@@ -20,19 +20,19 @@ const DAY_S: i32 = 86_400;
 /// A time zone.
 #[derive(Debug, Clone, Copy)]
 pub enum Zone {
-    /// By its name in the IANA database.
+    /// A zone from the IANA database.
     Named(Tz),
-    /// So many seconds ahead of UTC.
+    /// A fixed offset in seconds ahead of UTC.
     Ahead(i32),
 }
 
 impl Zone {
-    /// `Europe/Berlin`, `UTC`, `+02:00`, `-0330`.
+    /// Parses a zone name or an offset, such as `Europe/Berlin`, `UTC`, `+02:00` or `-0330`.
     pub fn read(text: &str) -> Option<Self> {
         text.parse().ok().map(Zone::Named).or_else(|| ahead(text).map(Zone::Ahead))
     }
 
-    /// Seconds that its clock is ahead of UTC at a time in seconds since 1970.
+    /// Returns the UTC offset in seconds at the given Unix time.
     pub fn ahead(self, seconds: i64) -> i32 {
         match self {
             Zone::Ahead(ahead) => ahead,
@@ -57,11 +57,11 @@ fn ahead(text: &str) -> Option<i32> {
     (minutes < 60 && seconds < DAY_S).then_some(sign * seconds)
 }
 
-/// The zone that was written, if it is another than UTC; an unknown one is noted.
+/// Returns the configured zone, or `None` for UTC. Records an error if the zone is unknown.
 pub(super) fn zone(written: Option<String>, planner: &mut Planner<'_>) -> Option<String> {
     let written = written.filter(|zone| zone != "UTC")?;
     if Zone::read(&written).is_none() {
-        planner.error("zone", format!("`{written}` is no time zone"), suggest_zone(&written));
+        planner.error("zone", format!("unknown time zone `{written}`"), suggest_zone(&written));
     }
     Some(written)
 }
@@ -73,7 +73,7 @@ pub(crate) fn suggest_zone(written: &str) -> String {
     let city = names.clone().find(|name| name.rsplit('/').next().is_some_and(|city| city.eq_ignore_ascii_case(written)));
     match city.or_else(|| nearest(written, names)) {
         Some(name) => format!("did you mean `{name}`?"),
-        None => "write a name of the IANA database, for example Europe/Berlin, or +02:00".into(),
+        None => "use an IANA time zone name such as Europe/Berlin, or an offset such as +02:00".into(),
     }
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn suggest_zone(written: &str) -> String {
 mod tests {
     use super::*;
 
-    /// From Python: `datetime.fromtimestamp(s, ZoneInfo(name)).utcoffset()`.
+    /// Expected values are from Python: `datetime.fromtimestamp(s, ZoneInfo(name)).utcoffset()`.
     #[test]
     fn clocks_are_ahead_as_python_has_them() {
         for (zone, seconds, ahead) in [

@@ -1,9 +1,11 @@
-//! The job file: one YAML (or JSON) text becomes the job message, or a list of everything that is
-//! wrong with it, each with its place. Pure: the caller reads the file and gives clock, environment
-//! and folder. What the product does not do yet is refused by name, never ignored.
+//! Job file parser: turns YAML or JSON text into a [`Job`], or into a list of all errors with their source locations.
 //!
-//! `yaml` makes a tree with places, `read` holds the getters and collects errors, `params` substitutes
-//! `$name`, each file in `sections` reads one section and keeps its JSON Schema, `render` shows errors.
+//! The parser is pure. The caller reads the file and supplies the current time, the environment and the base directory.
+//! Unsupported features are rejected by name, never ignored.
+//!
+//! `yaml` builds a tree with source locations, `read` provides typed accessors that collect errors, and `params`
+//! substitutes `$name`. Each file in `sections` parses one section and defines its JSON Schema. `render` formats the
+//! errors.
 
 mod params;
 mod read;
@@ -27,23 +29,23 @@ pub use schema::schema;
 pub use sections::publish::is_registry_name;
 pub use sections::steps::called as step_called;
 
-/// Largest job file, in bytes.
+/// Maximum size of a job file in bytes.
 pub const MAX_BYTES: usize = 1 << 20;
 
-/// Most errors that one reading gives.
+/// Maximum number of errors reported for one file.
 const MAX_DIAGNOSTICS: usize = 100;
 
 /// A job file's name (shown in messages) and text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
-    /// As the user wrote it.
+    /// The file name as the user gave it.
     pub name: String,
-    /// The whole text.
+    /// The contents of the file.
     pub text: String,
 }
 
 impl Source {
-    /// Takes bytes as they were read; the error says where they stop being UTF-8.
+    /// Creates a source from raw bytes. The error points to the first byte that is not valid UTF-8.
     pub fn from_bytes(name: impl Into<String>, bytes: &[u8]) -> Result<Self, Diagnostic> {
         match std::str::from_utf8(bytes) {
             Ok(text) => Ok(Self { name: name.into(), text: text.to_owned() }),
@@ -62,23 +64,23 @@ impl Source {
 /// Looks up an environment variable by name.
 pub type Environment = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
-/// What comes from outside the file.
+/// Inputs to the parser that come from outside the job file.
 pub struct Overrides {
-    /// `--set name=value`, in order: of a declared parameter, or of any place by its path (`train.trees`).
+    /// `--set name=value` overrides, in order. The name is a declared parameter or a key path such as `train.trees`.
     pub set: Vec<(String, String)>,
-    /// `--table name=PATH`, in order. A relative path is taken as relative to `base`, so a caller that
-    /// means the current folder makes it absolute first.
+    /// `--table name=PATH` overrides, in order. A relative path is resolved against `base`, so the caller must make
+    /// paths that are relative to the working directory absolute first.
     pub tables: Vec<(String, String)>,
     /// `$now`: nanoseconds since 1970-01-01 UTC.
     pub now_ns: i64,
     /// Looks up an environment variable for `{env: NAME}`.
     pub env: Environment,
-    /// The job file's folder, absolute.
+    /// Absolute path of the job file's directory.
     pub base: PathBuf,
 }
 
 impl Default for Overrides {
-    /// Nothing set, no environment, the clock at 1970, paths below `/`.
+    /// Returns no overrides, an empty environment, the Unix epoch as the time and `/` as the base directory.
     fn default() -> Self {
         Self { set: Vec::new(), tables: Vec::new(), now_ns: 0, env: Box::new(|_| None), base: PathBuf::from("/") }
     }
@@ -86,7 +88,7 @@ impl Default for Overrides {
 
 impl fmt::Debug for Overrides {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Overrides")
+        f.debug_struct("JobOverrides")
             .field("set", &self.set)
             .field("tables", &self.tables)
             .field("now_ns", &self.now_ns)
@@ -95,28 +97,29 @@ impl fmt::Debug for Overrides {
     }
 }
 
-/// A piece of one line of the file.
+/// A span within one line of the job file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// From 1; 0 means no place in the file (the command line, or the whole job).
+    /// One-based line number. 0 means no location in the file, as for a command-line override or an error about the
+    /// entire job.
     pub line: usize,
-    /// From 1, in characters.
+    /// One-based column, in characters.
     pub column: usize,
     /// Characters to underline, at least 1.
     pub width: usize,
 }
 
-/// Where each part of the job stands in the file, by its path (`features[1].one_hot.columns`).
+/// The source location of each part of the job, by key path such as `features[1].one_hot.columns`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Spans(BTreeMap<String, Place>);
 
 impl Spans {
-    /// The place of exactly this path.
+    /// Returns the location of exactly this path.
     pub fn get(&self, path: &str) -> Option<Place> {
         self.0.get(path).copied()
     }
 
-    /// The place of the path or of the closest part of the job that holds it.
+    /// Returns the location of the path or of its closest ancestor.
     pub fn nearest(&self, path: &str) -> Option<Place> {
         let mut path = path;
         loop {
@@ -132,20 +135,20 @@ impl Spans {
     }
 }
 
-/// One thing that is wrong with the file.
+/// An error or note about a job file, with its source location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diagnostic {
-    /// Path in the job, as written in the file; empty for the whole job.
+    /// Key path in the job file. Empty if the diagnostic concerns the entire job.
     pub path: String,
-    /// From 1; 0 when it is not in the file.
+    /// One-based line number, or 0 if there is no location in the file.
     pub line: usize,
-    /// From 1, in characters.
+    /// One-based column, in characters.
     pub column: usize,
     /// Characters to underline.
     pub width: usize,
-    /// What is wrong; lower case, no full stop.
+    /// Description of the problem, in lower case and without a final period.
     pub message: String,
-    /// What to do about it.
+    /// Suggested fix.
     pub hint: Option<String>,
 }
 
@@ -161,50 +164,51 @@ impl Diagnostic {
         }
     }
 
-    /// Says what to do about it.
+    /// Sets the suggested fix.
     pub fn help(&mut self, hint: impl Into<String>) {
         self.hint = Some(hint.into());
     }
 }
 
-/// A job with the places of its parts.
+/// A parsed job with the source locations of its parts.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JobFile {
-    /// The message that travels.
+    /// The parsed job.
     pub job: Job,
-    /// Where its parts stand.
+    /// Source locations by key path.
     pub spans: Spans,
-    /// Names of other tools that were taken for the ones here, in the order of the file.
+    /// Notes that do not prevent the job from running, such as the use of another tool's name for a key. They are in
+    /// file order.
     pub notes: Vec<Diagnostic>,
-    /// The file itself: errors in the middle of a text are shown there.
+    /// The source text, used to locate errors inside string values such as SQL.
     text: String,
 }
 
 impl JobFile {
-    /// Gives an error that was found later (by planning, or by the coordinator) its place in the file.
+    /// Attaches a source location to an error that was found after parsing, by the planner or the coordinator.
     pub fn diagnose(&self, error: &JobError) -> Diagnostic {
         let place = self.within(&error.path).or_else(|| self.spans.nearest(&error.path));
-        // What is not in the file cannot be shown there: then the path says where it would be.
+        // If there is no location to show, include the key path in the message instead.
         let message = match place {
             None if !error.path.is_empty() => format!("{}: {}", error.path, error.message),
             _ => error.message.clone(),
         };
-        // Programs look for the path of a part of the job; where in its text the error stands, the place says.
+        // Tools match on the plain key path, so strip any `[line:column]` suffix. The span carries that position.
         let path = inside(&error.path).map_or(error.path.as_str(), |(path, ..)| path);
         let mut diagnostic = Diagnostic::new(place.unwrap_or_default(), path, message);
         diagnostic.hint.clone_from(&error.hint);
         diagnostic
     }
 
-    /// The place of `path[line:column]`, which is counted in the text that stands at the path. Only of a text that begins below its
-    /// key with `|`, or stands in the key's line, is it known where its lines are.
+    /// Resolves `path[line:column]`, a position within the string value at `path`, to a location in the file. This
+    /// works only for literal block scalars (`|`) and for the first line of a value that starts on its key's line.
     fn within(&self, path: &str) -> Option<Place> {
         let (whole, line, column) = inside(path)?;
         let start = self.spans.get(whole)?;
         let lines: Vec<&str> = self.text.strip_prefix('\u{feff}').unwrap_or(&self.text).lines().collect();
         let first = *lines.get(start.line.checked_sub(1)?)?;
         let rest: String = first.chars().skip(start.column.checked_sub(1)?).collect();
-        // The place may be that of the key or that of the value.
+        // The span may point to either the key or the value.
         let value =
             rest.find(": ").filter(|at| rest[..*at].chars().all(|c| c.is_alphanumeric() || c == '_')).map_or(0, |at| at + 2);
         let begin = value + rest[value..].len() - rest[value..].trim_start().len();
@@ -223,14 +227,14 @@ impl JobFile {
     }
 }
 
-/// The parts of `path[line:column]`.
+/// Splits `path[line:column]` into its parts.
 fn inside(path: &str) -> Option<(&str, usize, usize)> {
     let (whole, at) = path.strip_suffix(']')?.rsplit_once('[')?;
     let (line, column) = at.split_once(':')?;
     Some((whole, line.parse().ok()?, column.parse().ok()?))
 }
 
-/// Reads a job file. The error is everything that is wrong, in the order of the file.
+/// Parses a job file. On failure, returns all errors in file order.
 pub fn read(source: &Source, overrides: &Overrides) -> Result<JobFile, Vec<Diagnostic>> {
     let mut reader = read::Reader::new(&source.text, overrides);
     let job = match yaml::parse(&source.text, &mut reader.diagnostics) {

@@ -1,5 +1,7 @@
-//! Parameters: the only thing that `--set` may change. Typed by value, substituted in strings and
-//! only *checked* in SQL, where they are bound when the query is planned.
+//! Job parameters: the `params` section and `$name` substitution.
+//!
+//! A parameter's type is inferred from its value, and `--set` can override the value. Parameters are substituted in
+//! strings. In SQL they are only checked here, and are bound when the query is planned.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +21,7 @@ const ENVIRONMENT: Grammar = Grammar {
     keys: &["env", "default"],
     hidden: &[],
     later: &[],
-    peers: &[("value", "write the value itself: `name: value`"), ("type", "a parameter has the type of its value")],
+    peers: &[("value", "give the value directly: `name: value`"), ("type", "a parameter's type is inferred from its value")],
 };
 
 /// The built-in parameter.
@@ -29,7 +31,7 @@ const NOW: &str = "now";
 #[derive(Debug, Default)]
 pub struct Params {
     pub declared: BTreeMap<String, Param>,
-    /// Names whose value could not be read: their use is no second error.
+    /// Parameters whose declaration had an error. Using them does not cause another error.
     broken: Vec<String>,
     now: String,
 }
@@ -49,13 +51,13 @@ impl Params {
         Some((format!("`${name}` is not a declared parameter"), did_you_mean(name, &known)))
     }
 
-    /// The undeclared names in SQL: `$name` as written, message and hint.
+    /// Finds undeclared or malformed placeholders in SQL. Returns the text of each, with a message and a hint.
     pub fn undeclared(&self, sql: &str) -> Vec<(String, String, String)> {
         let mut found = Vec::new();
         for name in placeholders(sql) {
             if let Some(bare) = name.strip_prefix('{') {
-                let message = format!("`${{{bare}}}` is not SQL");
-                found.push((format!("${{{bare}"), message, format!("in SQL write `${bare}`; its value is bound, never spliced")));
+                let message = format!("`${{{bare}}}` is not valid in SQL");
+                found.push((format!("${{{bare}"), message, format!("write `${bare}` in SQL; the value is bound as a parameter, not substituted as text")));
             } else if let Some((message, hint)) = self.refusal(&name) {
                 found.push((format!("${name}"), message, hint));
             }
@@ -64,12 +66,14 @@ impl Params {
         found
     }
 
-    /// Replaces `$name` and `${name}`; `$$` is a dollar. A text that is one parameter alone takes its type.
+    /// Substitutes `$name` and `${name}`. `$$` is a literal dollar sign. A string that consists of a single placeholder
+    /// takes the parameter's type.
     pub fn substitute(&self, text: &str) -> Result<Core, Refusal> {
         self.expand(text, false)
     }
 
-    /// Substitutes in a path. A parameter in the value of a `column=value` folder is percent-encoded, as in Hive.
+    /// Substitutes parameters in a path. A parameter in the value of a `column=value` directory is percent-encoded, as
+    /// in Hive.
     pub fn substitute_in_path(&self, text: &str) -> Result<Core, Refusal> {
         self.expand(text, true)
     }
@@ -91,8 +95,8 @@ impl Params {
                     .filter(|(name, _)| identifier(name) == name.len() && !name.is_empty())
                     .ok_or_else(|| {
                         (
-                            format!("`${{` without a name and `}}` in `{}`", shorten(text)),
-                            "write `${name}`, or `$${` for the characters themselves".to_owned(),
+                            format!("`${{` must be followed by a name and `}}` in `{}`", shorten(text)),
+                            "write `${name}`, or `$${` for a literal `${`".to_owned(),
                         )
                     })?,
                 None => after.split_at(identifier(after)),
@@ -122,7 +126,7 @@ impl Params {
     fn value(&self, name: &str) -> Core {
         match self.declared.get(name) {
             None if name == NOW => Core::Text(self.now.clone()),
-            // Broken: its own error is recorded already.
+            // The declaration is invalid, and that error has already been recorded.
             None => Core::Text(String::from("?")),
             Some(Param::Bool(b)) => Core::Bool(*b),
             Some(Param::Int(i)) => Core::Int(i128::from(*i)),
@@ -142,8 +146,8 @@ fn as_text(value: &Core) -> String {
     }
 }
 
-/// Percent-encodes the characters that would not be read back from a partition folder. Others, such as the colons of a
-/// timestamp, stay as they are.
+/// Percent-encodes the characters that would not round-trip through a partition directory name. Others, such as the
+/// colons of a timestamp, are unchanged.
 fn escape_partition_value(value: &str, in_url: bool) -> String {
     let mut out = String::with_capacity(value.len());
     for (at, c) in value.char_indices() {
@@ -155,11 +159,11 @@ fn escape_partition_value(value: &str, in_url: bool) -> String {
             out.push(c);
         }
     }
-    // A URL is decoded once to give the name of the folder.
+    // A URL is decoded once to obtain the directory name, so encode it again.
     if in_url { out.replace('%', "%25").replace('#', "%23") } else { out }
 }
 
-/// Bytes at the start of the text that make a name.
+/// Returns the length in bytes of the identifier at the start of `text`.
 fn identifier(text: &str) -> usize {
     if !text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_') {
         return 0;
@@ -167,7 +171,8 @@ fn identifier(text: &str) -> usize {
     text.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(text.len())
 }
 
-/// The `$name`s of SQL outside strings, quoted names and comments; `${name}` comes as `{name`.
+/// Returns the `$name` placeholders in SQL, skipping strings, quoted identifiers and comments. `${name}` is returned as
+/// `{name`.
 fn placeholders(sql: &str) -> Vec<String> {
     let mut names = Vec::new();
     let mut rest = sql;
@@ -199,7 +204,7 @@ fn placeholders(sql: &str) -> Vec<String> {
     names
 }
 
-/// Reads the `params` section with its overrides into the reader.
+/// Parses the `params` section, applies the overrides, and stores the result in the reader.
 pub fn read(reader: &mut Reader<'_>, node: Option<&Node>) {
     reader.params.now =
         DateTime::<Utc>::from_timestamp_nanos(reader.overrides.now_ns).to_rfc3339_opts(SecondsFormat::AutoSi, true);
@@ -221,18 +226,18 @@ fn declare(reader: &mut Reader<'_>, entry: &Entry) -> Option<Param> {
     let key = shorten(&entry.key);
     if identifier(&entry.key) != entry.key.len() || entry.key.is_empty() {
         reader
-            .error(entry.place, &path, format!("`{key}` cannot name a parameter"))
+            .error(entry.place, &path, format!("`{key}` is not a valid parameter name"))
             .help("use letters, digits and underscores, not starting with a digit");
         return None;
     }
     if entry.key == NOW {
-        reader.error(entry.place, &path, "`now` is built in: the time of submission").help("choose another name");
+        reader.error(entry.place, &path, "`now` is a built-in parameter that holds the submission time").help("choose another name");
         return None;
     }
     if looks_secret(&entry.key) {
         reader
-            .error(entry.place, &path, format!("`{key}` looks like a secret, and a job is stored with its parameters"))
-            .help("credentials belong to the operator's configuration, per URL prefix; a job never names a key");
+            .error(entry.place, &path, format!("`{key}` looks like a secret, but parameters are stored with the job"))
+            .help("the operator configures credentials per URL prefix; do not put them in a job file");
         return None;
     }
     let declared = match &entry.value.value {
@@ -246,7 +251,8 @@ fn declare(reader: &mut Reader<'_>, entry: &Entry) -> Option<Param> {
     set(reader, entry, &path, declared)
 }
 
-/// The last `--set` of this parameter, in its declared type; else the declared value.
+/// Returns the value of the last `--set` for this parameter, converted to the declared type, or else the declared
+/// value.
 fn set(reader: &mut Reader<'_>, entry: &Entry, path: &str, declared: Option<Param>) -> Option<Param> {
     let Some((_, text)) =
         reader.overrides.set.iter().rev().find(|(name, _)| name.strip_prefix("params.").unwrap_or(name) == entry.key)
@@ -254,8 +260,8 @@ fn set(reader: &mut Reader<'_>, entry: &Entry, path: &str, declared: Option<Para
         if declared.is_none() {
             let place = reader.place(path, &entry.value);
             reader
-                .error(place, path, format!("`{path}` has neither its environment variable nor a default"))
-                .help(format!("set the variable, add `default:`, or give --set {}=…", entry.key));
+                .error(place, path, format!("`{path}` has no default, and its environment variable is not set"))
+                .help(format!("set the variable, add `default:`, or pass --set {}=…", entry.key));
         }
         return declared;
     };
@@ -267,7 +273,7 @@ fn set(reader: &mut Reader<'_>, entry: &Entry, path: &str, declared: Option<Para
         Ok(param) => Some(param),
         Err(why) => {
             let message = format!("--set {}={}: {why}", entry.key, shorten(text));
-            reader.error(Place::default(), path, message).help("a set value keeps the declared type");
+            reader.error(Place::default(), path, message).help("a --set value must have the same type as the declared value");
             None
         }
     }
@@ -289,7 +295,8 @@ fn literal(reader: &mut Reader<'_>, node: &Node, path: &str) -> Option<Param> {
     }
 }
 
-/// `Some(None)`: well-formed, but the variable is not set and there is no default.
+/// Parses `{env: NAME, default: value}`. Returns `Some(None)` if it is valid, but the variable is unset and there is no
+/// default.
 fn from_environment(reader: &mut Reader<'_>, node: &Node, path: &str) -> Option<Option<Param>> {
     let fields = reader.fields(node, path, &ENVIRONMENT)?;
     if fields.refused {
@@ -316,8 +323,8 @@ fn from_environment(reader: &mut Reader<'_>, node: &Node, path: &str) -> Option<
         Ok(param) => Some(Some(param)),
         Err(why) => {
             let place = reader.place(&fields.at("env"), env);
-            // The value is not shown: it may be anything that stands in an environment.
-            reader.error(place, path, format!("the environment variable {variable} does not fit: {why}"));
+            // Do not show the value, because environment variables may contain secrets.
+            reader.error(place, path, format!("invalid value in environment variable {variable}: {why}"));
             None
         }
     }
@@ -335,33 +342,33 @@ fn refuse_undeclared_sets(reader: &mut Reader<'_>) {
     }
 }
 
-/// A parameter that no job file declares, typed by its value.
+/// Parses a parameter that is not declared in a job file, inferring its type from the value.
 pub fn given_param(name: &str, text: &str) -> Result<Param, String> {
     if name == NOW {
-        return Err("`now` is built in: the time of the question".to_owned());
+        return Err("`now` is a built-in parameter that holds the time of the query".to_owned());
     }
     if identifier(name) != name.len() {
         return Err(format!(
-            "`{}` cannot name a parameter: letters, digits and underscores, not starting with a digit",
+            "`{}` is not a valid parameter name: use letters, digits and underscores, not starting with a digit",
             shorten(name)
         ));
     }
     typed(core(text), text)
 }
 
-/// A parameter typed by its value.
+/// Infers a parameter's type from its value.
 fn typed(value: Core, text: &str) -> Result<Param, String> {
     match value {
         Core::Null => Ok(Param::Text(String::new())),
         Core::Bool(b) => Ok(Param::Bool(b)),
-        Core::Int(i) => i64::try_from(i).map(Param::Int).map_err(|_| format!("{i} does not fit into 64 bits")),
+        Core::Int(i) => i64::try_from(i).map(Param::Int).map_err(|_| format!("{i} does not fit in a 64-bit integer")),
         Core::Float(f) if f.is_finite() => Ok(Param::Float(f)),
         Core::Float(_) => Err(format!("`{text}` is not a finite number")),
         Core::Text(text) => temporal(&text).unwrap_or(Ok(Param::Text(text))),
     }
 }
 
-/// `None` if the text does not look like a date or a timestamp.
+/// Parses a date or timestamp. Returns `None` if the string does not look like one.
 fn temporal(text: &str) -> Option<Result<Param, String>> {
     let bytes = text.as_bytes();
     let looks = bytes.len() >= 10
@@ -370,25 +377,25 @@ fn temporal(text: &str) -> Option<Result<Param, String>> {
             _ => b.is_ascii_digit(),
         });
     let looks = looks && matches!(bytes.get(10), None | Some(b'T' | b't' | b' '));
-    // `2026-10-01 and more` is text.
+    // A value such as `2026-10-01 and more` is a plain string.
     if !looks || (bytes.len() > 10 && !bytes.get(11).is_some_and(u8::is_ascii_digit)) {
         return None;
     }
     if bytes.len() == 10 {
         let date = NaiveDate::parse_from_str(text, "%Y-%m-%d");
-        return Some(date.map(|_| Param::Date(text.to_owned())).map_err(|_| format!("`{text}` is not a date of the calendar")));
+        return Some(date.map(|_| Param::Date(text.to_owned())).map_err(|_| format!("`{text}` is not a valid date")));
     }
     let utc = timestamp(text).map(|t| Param::Timestamp(t.to_rfc3339_opts(SecondsFormat::AutoSi, true)));
     Some(utc.ok_or_else(|| format!("`{}` is not an ISO date and time", shorten(text))))
 }
 
-/// A date or a date and time, nanoseconds since 1970.
+/// Parses a date or timestamp into nanoseconds since the Unix epoch.
 pub fn instant(text: &str) -> Option<i64> {
     let midnight = || NaiveDate::parse_from_str(text, "%Y-%m-%d").ok()?.and_hms_opt(0, 0, 0).map(|time| time.and_utc());
     timestamp(text).or_else(midnight)?.timestamp_nanos_opt()
 }
 
-/// An ISO 8601 date and time; without an offset it is UTC.
+/// Parses an ISO 8601 date and time. Without an offset, it is interpreted as UTC.
 fn timestamp(text: &str) -> Option<DateTime<Utc>> {
     let text = text.replacen(['t', ' '], "T", 1).replace('z', "Z");
     for format in ["%Y-%m-%dT%H:%M:%S%.f%:z", "%Y-%m-%dT%H:%M%:z"] {
@@ -403,7 +410,7 @@ fn timestamp(text: &str) -> Option<DateTime<Utc>> {
         .map(|t| t.and_utc())
 }
 
-/// A text in the type of a declared parameter.
+/// Parses `text` as the type of the `declared` parameter.
 fn convert(text: &str, like: &Param) -> Option<Param> {
     let param = typed(core(text), text).ok()?;
     match (like, param) {
@@ -421,11 +428,11 @@ fn convert(text: &str, like: &Param) -> Option<Param> {
 fn kind(param: &Param) -> &'static str {
     match param {
         Param::Bool(_) => "true or false",
-        Param::Int(_) => "a whole number",
+        Param::Int(_) => "an integer",
         Param::Float(_) => "a number",
         Param::Date(_) => "a date (YYYY-MM-DD)",
         Param::Timestamp(_) => "a date and time (YYYY-MM-DDTHH:MM:SSZ)",
-        Param::Text(_) => "text",
+        Param::Text(_) => "a string",
     }
 }
 
@@ -436,12 +443,12 @@ fn looks_secret(name: &str) -> bool {
     name.split('_').any(part) || ["api_key", "access_key", "private_key"].iter().any(|k| name.ends_with(k))
 }
 
-/// JSON Schema of the section.
+/// Returns the JSON Schema of the section.
 pub fn schema() -> Value {
     let value = json!({"type": ["boolean", "number", "string"]});
     json!({
         "type": "object",
-        "description": "The only things --set may change; `$name` in strings, bound as $name in SQL",
+        "description": "Job parameters, which --set can override. `$name` is substituted in strings and bound as a parameter in SQL",
         "propertyNames": {"pattern": "^[A-Za-z_][A-Za-z0-9_]*$", "not": {"const": NOW}},
         "additionalProperties": {"anyOf": [value, {
             "type": "object",

@@ -1,5 +1,7 @@
-//! The getters that sections are read with. Each records what is wrong with its place and returns
-//! `None`, so that one reading shows every error.
+//! Typed accessors for parsing the sections of a job file.
+//!
+//! An accessor records an error with its location and returns `None` instead of stopping, so that one pass reports all
+//! errors.
 
 use std::collections::BTreeMap;
 
@@ -12,54 +14,55 @@ use super::yaml::{Core, Entry, Node, Style, Yaml, core, describe_core, shorten};
 use super::{Diagnostic, Overrides, Place, Spans};
 use crate::features::step::Written;
 
-/// The keys of one map in the grammar.
+/// The keys that a YAML map may contain.
 pub struct Grammar {
-    /// What the map is, for messages.
+    /// Description of the map, for messages.
     pub what: &'static str,
-    /// Keys that are read.
+    /// Supported keys.
     pub keys: &'static [&'static str],
-    /// Keys that are read and not talked about.
+    /// Supported keys that are not documented or suggested.
     pub hidden: &'static [&'static str],
-    /// Keys of the grammar that this build refuses.
+    /// Reserved keys, which this build rejects as not supported yet.
     pub later: &'static [&'static str],
-    /// Other tools' names with the answer.
+    /// Key names from other tools, each with the hint to show.
     pub peers: &'static [(&'static str, &'static str)],
 }
 
-/// A map whose keys have been checked.
+/// A map whose keys have been validated.
 pub struct Fields<'n> {
-    /// Path of the map in the job.
+    /// Key path of the map.
     pub path: String,
-    /// Where to point when a key is missing.
+    /// The location to report if a key is missing.
     pub place: Place,
-    /// Some key was refused: do not complain about what may have been meant by it.
+    /// Whether a key was rejected. If so, callers should not also report missing keys, since it may be a misspelling of
+    /// one.
     pub refused: bool,
     entries: BTreeMap<&'n str, &'n Entry>,
 }
 
 impl<'n> Fields<'n> {
-    /// The value of a key, if it is there and not refused.
+    /// Returns the value of a key, if it is present and was not rejected.
     pub fn get(&self, key: &str) -> Option<&'n Node> {
         self.entries.get(key).map(|e| &e.value)
     }
 
-    /// The key with its place.
+    /// Returns the entry of a key, which includes the key's location.
     pub fn entry(&self, key: &str) -> Option<&'n Entry> {
         self.entries.get(key).copied()
     }
 
-    /// The path of a key.
+    /// Returns the full path of a key.
     pub fn at(&self, key: &str) -> String {
         join(&self.path, key)
     }
 }
 
-/// Path of a key in a map.
+/// Appends a key to a key path.
 pub fn join(path: &str, key: &str) -> String {
     if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
 }
 
-/// Where an error about an entry points: at its value if that stands beside the key.
+/// Returns the location for errors about an entry: the value if it is on the key's line, and otherwise the key.
 fn entry_place(entry: &Entry) -> Place {
     let block = match &entry.value.value {
         Yaml::Scalar { style, text } => *style == Style::Block || (text.is_empty() && *style == Style::Plain),
@@ -68,16 +71,16 @@ fn entry_place(entry: &Entry) -> Place {
     if block || entry.value.place.line != entry.place.line { entry.place } else { entry.value.place }
 }
 
-/// The state of one reading.
+/// The parser state for one job file, including the diagnostics collected so far.
 pub struct Reader<'s> {
     text: &'s str,
     pub overrides: &'s Overrides,
     pub params: Params,
     pub diagnostics: Vec<Diagnostic>,
-    /// What was taken for something else that means the same.
+    /// Notes that do not prevent the job from running, such as the use of an alias.
     pub notes: Vec<Diagnostic>,
     pub spans: Spans,
-    /// What was written of the keys of feature steps, by their paths: a search changes some of them.
+    /// The parsed arguments of each feature step, by key path. A hyperparameter search overrides some of them.
     pub steps: BTreeMap<String, Written>,
 }
 
@@ -95,23 +98,23 @@ impl<'s> Reader<'s> {
         }
     }
 
-    /// Records what was taken for something else that means the same.
+    /// Records a note, such as the use of an alias.
     pub fn note(&mut self, place: Place, path: &str, message: impl Into<String>) {
         self.notes.push(Diagnostic::new(place, path, message));
     }
 
-    /// Records an error; the returned diagnostic takes the hint.
+    /// Records an error and returns it, so that the caller can add a hint.
     pub fn error(&mut self, place: Place, path: &str, message: impl Into<String>) -> &mut Diagnostic {
         self.diagnostics.push(Diagnostic::new(place, path, message));
         self.diagnostics.last_mut().expect("pushed on the line above")
     }
 
-    /// Records an error at a part of the job that has been read.
+    /// Records an error at a key path that has already been parsed.
     pub fn error_at(&mut self, path: &str, message: impl Into<String>) -> &mut Diagnostic {
         self.error(self.spans.nearest(path).unwrap_or_default(), path, message)
     }
 
-    /// Where errors about a path point.
+    /// Returns the location for errors about a path.
     pub fn place(&self, path: &str, node: &Node) -> Place {
         self.spans.get(path).unwrap_or(node.place)
     }
@@ -130,12 +133,13 @@ impl<'s> Reader<'s> {
         self.error(fields.place, &path, format!("`{path}` is missing"))
     }
 
-    /// Records that something of the grammar is not there yet.
+    /// Records that a reserved feature is not supported yet.
     pub fn not_yet(&mut self, place: Place, path: &str, what: &str) -> &mut Diagnostic {
         self.error(place, path, format!("{what} is not supported yet"))
     }
 
-    /// A map with the keys of a grammar. Refused keys are recorded and left out, and so are keys without a value.
+    /// Validates a map against a grammar. Unknown keys and keys without a value are reported and omitted from the
+    /// result.
     pub fn fields<'n>(&mut self, node: &'n Node, path: &str, grammar: &Grammar) -> Option<Fields<'n>> {
         let Yaml::Map(entries) = &node.value else {
             self.expected(node, path, "a map (`key: value`)");
@@ -178,7 +182,7 @@ impl<'s> Reader<'s> {
             Some((_, answer)) => (*answer).to_owned(),
             None => match nearest(&entry.key, known) {
                 Some(candidate) => format!("did you mean `{candidate}`?"),
-                None => format!("{} takes: {}", grammar.what, grammar.keys.join(", ")),
+                None => format!("valid keys for {}: {}", grammar.what, grammar.keys.join(", ")),
             },
         };
         self.error(entry.place, at, format!("unknown key `{key}`")).help(hint);
@@ -190,11 +194,13 @@ impl<'s> Reader<'s> {
             return;
         }
         let place = entries[i].place;
-        self.error(place, at, format!("`{}` has no value", shorten(&entries[i].key))).help("give it one, or remove the key");
+        self.error(place, at, format!("`{}` has no value", shorten(&entries[i].key))).help("add a value, or remove the key");
     }
 
-    /// `{x: ln(1 + a, 2)}` is the value `ln(1 + a` and the key `2)` to YAML, and `{sql: SELECT a, b}` is cut alike. It
-    /// is said once, at the first piece that was cut off.
+    /// Detects an unquoted expression that YAML split at a comma, and returns whether entry `i` is a piece of one.
+    ///
+    /// YAML parses `{x: ln(1 + a, 2)}` as the value `ln(1 + a` and the key `2)`, and splits `{sql: SELECT a, b}` in the
+    /// same way. The error is reported once, at the first piece after the comma.
     fn cut_expression(&mut self, entries: &[Entry], i: usize, at: &str) -> bool {
         let Some(whole) = entries[..i].iter().rposition(|e| !e.value.is_null()) else { return false };
         let Yaml::Scalar { text, style: Style::Plain } = &entries[whole].value.value else { return false };
@@ -214,7 +220,7 @@ impl<'s> Reader<'s> {
         true
     }
 
-    /// The entries of a map with free keys (names of tables, columns, parameters …).
+    /// Returns the entries of a map with user-defined keys, such as table, column or parameter names.
     pub fn entries<'n>(&mut self, node: &'n Node, path: &str) -> Option<&'n [Entry]> {
         let Yaml::Map(entries) = &node.value else {
             self.expected(node, path, "a map (`name: value`)");
@@ -230,7 +236,7 @@ impl<'s> Reader<'s> {
         Some(entries)
     }
 
-    /// A scalar with `$name` substituted. A value that is nothing but `$name` has the parameter's type.
+    /// Reads a scalar and substitutes `$name`. A value that consists only of `$name` takes the parameter's type.
     pub fn scalar(&mut self, node: &Node, path: &str) -> Option<Core> {
         match &node.value {
             Yaml::Scalar { text, style } => {
@@ -252,14 +258,14 @@ impl<'s> Reader<'s> {
         }
     }
 
-    /// Text; numbers and truth values must be quoted, or come from a parameter.
+    /// Reads a string. Numbers and booleans must be quoted or come from a parameter.
     pub fn text(&mut self, node: &Node, path: &str) -> Option<String> {
         let Yaml::Scalar { text, style } = &node.value else {
-            self.expected(node, path, "text");
+            self.expected(node, path, "a string");
             return None;
         };
         if *style == Style::Plain && !matches!(core(text), Core::Text(_)) {
-            let error = self.expected(node, path, "text");
+            let error = self.expected(node, path, "a string");
             if !node.is_null() {
                 error.help(format!("quote it: \"{text}\""));
             }
@@ -274,7 +280,7 @@ impl<'s> Reader<'s> {
         }
     }
 
-    /// Text that must not be empty.
+    /// Reads a non-empty string.
     pub fn name(&mut self, node: &Node, path: &str) -> Option<String> {
         let text = self.text(node, path)?;
         if text.trim().is_empty() {
@@ -285,7 +291,7 @@ impl<'s> Reader<'s> {
         Some(text)
     }
 
-    /// Returns the path of an output folder, with parameters escaped where they are the value of a partition folder.
+    /// Reads the path of an output directory, escaping parameters that are the value of a partition directory.
     pub fn output_path(&mut self, node: &Node, path: &str) -> Option<String> {
         // This records every error that the substitution can have.
         let plain = self.name(node, path)?;
@@ -296,20 +302,20 @@ impl<'s> Reader<'s> {
         }
     }
 
-    /// SQL: taken as written, its `$name` must be declared.
+    /// Reads SQL without substituting parameters, and checks that each `$name` is declared.
     pub fn sql(&mut self, node: &Node, path: &str) -> Option<String> {
         let Yaml::Scalar { text, style } = &node.value else {
-            self.expected(node, path, "SQL text");
+            self.expected(node, path, "a SQL string");
             return None;
         };
-        // `1` and `true` are expressions too, so a plain number is not refused here.
+        // `1` and `true` are valid expressions, so unquoted numbers and booleans are accepted here.
         if text.trim().is_empty() {
             let place = self.place(path, node);
             self.error(place, path, format!("`{path}` is empty"));
             return None;
         }
         if *style == Style::Plain && matches!(core(text), Core::Null) {
-            self.expected(node, path, "SQL text");
+            self.expected(node, path, "a SQL string");
             return None;
         }
         for (name, message, hint) in self.params.undeclared(text) {
@@ -319,7 +325,7 @@ impl<'s> Reader<'s> {
         Some(text.trim().to_owned())
     }
 
-    /// Where a piece of a scalar stands in the source.
+    /// Finds the source location of a substring of a scalar.
     fn locate(&self, node: &Node, needle: &str) -> Option<Place> {
         let byte = |index: usize| self.text.char_indices().nth(index).map_or(self.text.len(), |(b, _)| b);
         let start = byte(node.range.0);
@@ -334,13 +340,13 @@ impl<'s> Reader<'s> {
         Some(Place { line: before.matches('\n').count() + 1, column, width: needle.chars().count() })
     }
 
-    /// true or false.
+    /// Reads a boolean.
     pub fn boolean(&mut self, node: &Node, path: &str) -> Option<bool> {
         match self.scalar(node, path)? {
             Core::Bool(b) => Some(b),
             Core::Text(t) if matches!(t.to_lowercase().as_str(), "yes" | "on" | "no" | "off") => {
                 let word = if matches!(t.to_lowercase().as_str(), "yes" | "on") { "true" } else { "false" };
-                self.expected(node, path, "true or false").help(format!("in YAML 1.2 `{t}` is text: write `{word}`"));
+                self.expected(node, path, "true or false").help(format!("`{t}` is a string in YAML 1.2: write `{word}`"));
                 None
             }
             other => {
@@ -350,9 +356,9 @@ impl<'s> Reader<'s> {
         }
     }
 
-    /// A whole number within bounds, both inclusive.
+    /// Reads an integer within inclusive bounds.
     pub fn integer(&mut self, node: &Node, path: &str, min: i128, max: i128) -> Option<i128> {
-        let what = format!("a whole number from {min} to {max}");
+        let what = format!("an integer from {min} to {max}");
         match self.scalar(node, path)? {
             Core::Int(i) if (min..=max).contains(&i) => Some(i),
             other => {
@@ -362,7 +368,7 @@ impl<'s> Reader<'s> {
         }
     }
 
-    /// A finite number.
+    /// Reads a finite number.
     pub fn number(&mut self, node: &Node, path: &str) -> Option<f64> {
         match self.scalar(node, path)? {
             Core::Int(i) => Some(i as f64),
@@ -374,13 +380,13 @@ impl<'s> Reader<'s> {
         }
     }
 
-    /// Records a wrong scalar, as it is after substitution.
+    /// Records that a scalar is invalid, showing its value after substitution.
     pub fn found(&mut self, node: &Node, path: &str, what: &str, value: &Core) -> &mut Diagnostic {
         let place = self.place(path, node);
         self.error(place, path, format!("`{path}` must be {what}, found {}", describe_core(value)))
     }
 
-    /// One word of a closed set; `later` words are known and refused.
+    /// Reads one of the `known` keywords. The `reserved` keywords are rejected as not supported yet.
     pub fn word(&mut self, node: &Node, path: &str, known: &[&'static str], later: &[&str]) -> Option<&'static str> {
         let word = self.text(node, path)?;
         let found = known.iter().find(|k| **k == word).copied();
@@ -396,7 +402,7 @@ impl<'s> Reader<'s> {
         found
     }
 
-    /// A scalar or a list of scalars, each with its path.
+    /// Returns the items of a list with their paths. Any other node is treated as a single item.
     pub fn items<'n>(&mut self, node: &'n Node, path: &str) -> Vec<(String, &'n Node)> {
         match &node.value {
             Yaml::List(items) => {
@@ -410,12 +416,12 @@ impl<'s> Reader<'s> {
         }
     }
 
-    /// Names (of columns, metrics …): one or several, none twice, at least one.
+    /// Reads one name or a non-empty list of distinct names, such as columns or metrics.
     pub fn names(&mut self, node: &Node, path: &str) -> Option<Vec<String>> {
         let items = self.items(node, path);
         if items.is_empty() {
             let place = self.place(path, node);
-            self.error(place, path, format!("`{path}` is empty")).help("name at least one, or remove the key");
+            self.error(place, path, format!("`{path}` is empty")).help("list at least one, or remove the key");
             return None;
         }
         let mut names: Vec<String> = Vec::new();
@@ -424,7 +430,7 @@ impl<'s> Reader<'s> {
             match self.name(item, &at) {
                 Some(name) if names.contains(&name) => {
                     let place = self.place(&at, item);
-                    self.error(place, &at, format!("`{name}` is given twice"));
+                    self.error(place, &at, format!("`{name}` is listed twice"));
                     good = false;
                 }
                 Some(name) => names.push(name),
@@ -434,7 +440,7 @@ impl<'s> Reader<'s> {
         good.then_some(names)
     }
 
-    /// Any value as JSON.
+    /// Reads any value as JSON.
     pub fn json(&mut self, node: &Node, path: &str) -> Option<Value> {
         match &node.value {
             Yaml::Scalar { .. } => {
@@ -464,13 +470,13 @@ impl<'s> Reader<'s> {
             Core::Float(f) => serde_json::Number::from_f64(*f).map(Value::Number),
         };
         if number.is_none() {
-            self.found(node, path, "text, true, false or a finite 64-bit number", value);
+            self.found(node, path, "a string, a boolean or a finite 64-bit number", value);
         }
         number
     }
 
-    /// A path of the file made absolute, `..` folded by name; URLs stay as they are. What may be read is judged
-    /// elsewhere, by what comes out here.
+    /// Makes a path absolute and resolves `..` lexically. URLs are unchanged. Access control is applied to the result
+    /// elsewhere.
     pub fn absolute(&self, path: &str) -> String {
         if is_url(path) {
             return path.to_owned();
@@ -480,7 +486,7 @@ impl<'s> Reader<'s> {
     }
 }
 
-/// A path without `..`: each takes the name before it away. Nothing stands above the root.
+/// Resolves `..` lexically by removing the preceding component. A path cannot go above the root.
 fn fold(path: &str) -> String {
     if !path.split('/').any(|name| name == "..") {
         return path.to_owned();
@@ -496,7 +502,7 @@ fn fold(path: &str) -> String {
     format!("/{}{end}", kept.join("/"))
 }
 
-/// `scheme://…`
+/// Returns whether the path starts with `scheme://`.
 pub fn is_url(path: &str) -> bool {
     path.split_once("://").is_some_and(|(scheme, _)| {
         scheme.starts_with(|c: char| c.is_ascii_alphabetic())

@@ -1,10 +1,10 @@
-//! Errors as a person reads them: message, place, the line with carets, and what to do.
+//! Compiler-style rendering of diagnostics: the message, the location, the source line with carets, and a hint.
 
 use std::fmt::Write as _;
 
 use super::{Diagnostic, Source};
 
-/// Widest piece of a source line that is shown, in characters.
+/// Maximum number of characters shown from a source line.
 const WINDOW: usize = 120;
 
 struct Style {
@@ -17,8 +17,8 @@ struct Style {
 const PLAIN: Style = Style { error: "", frame: "", bold: "", off: "" };
 const COLOR: Style = Style { error: "\x1b[1;31m", frame: "\x1b[1;34m", bold: "\x1b[1m", off: "\x1b[0m" };
 
-/// All diagnostics, a blank line between them; ends with a line end. Control characters of the file are
-/// never passed on to the terminal.
+/// Renders diagnostics, separated by blank lines and ending with a newline. Control characters from the file never
+/// reach the terminal.
 pub fn render(source: &Source, diagnostics: &[Diagnostic], color: bool) -> String {
     let style = if color { &COLOR } else { &PLAIN };
     let lines: Vec<&str> = source.text.strip_prefix('\u{feff}').unwrap_or(&source.text).lines().collect();
@@ -52,7 +52,7 @@ fn one(out: &mut String, name: &str, lines: &[&str], diagnostic: &Diagnostic, st
     }
 }
 
-/// The piece of a line around a place; columns before the place in it; how much to underline.
+/// Returns an excerpt of the line around a span, the span's offset within the excerpt, and the width to underline.
 fn window(line: &str, column: usize, width: usize) -> (String, usize, usize) {
     let characters: Vec<char> = line.chars().collect();
     let at = column.saturating_sub(1).min(characters.len());
@@ -71,7 +71,7 @@ fn window(line: &str, column: usize, width: usize) -> (String, usize, usize) {
 }
 
 fn printable(c: char) -> char {
-    // Direction overrides can make a line read as another one.
+    // Unicode bidirectional overrides can disguise the contents of a line.
     let direction = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     if c == '\t' {
         ' '
@@ -82,7 +82,7 @@ fn printable(c: char) -> char {
     }
 }
 
-/// Printable text; further lines are indented.
+/// Replaces unprintable characters and indents all lines after the first.
 fn clean(text: &str, indent: usize) -> String {
     let lines: Vec<String> = text.lines().map(|l| l.chars().map(printable).collect()).collect();
     lines.join(&format!("\n{}", " ".repeat(indent)))

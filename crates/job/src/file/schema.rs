@@ -1,11 +1,13 @@
-//! The JSON Schema of the job file: what editors complete and check with. Each section keeps its own
-//! part beside its reader; here a parameter (`$name`) is allowed wherever a single value is.
+//! JSON Schema of the job file, for completion and validation in editors.
+//!
+//! Each section defines its own schema next to its parser. This module additionally allows a `$name` parameter in place
+//! of any number or boolean.
 
 use serde_json::{Value, json};
 
 use super::sections;
 
-/// JSON Schema (draft 2020-12) of what this build reads.
+/// Returns the JSON Schema (draft 2020-12) of the job files that this build accepts.
 pub fn schema() -> Value {
     let mut schema = sections::schema();
     allow_parameters(&mut schema);
@@ -20,7 +22,7 @@ pub fn schema() -> Value {
     schema
 }
 
-/// Numbers and truth values may come from a parameter.
+/// Rewrites the schema so that numbers and booleans may also be given as `$name`.
 fn allow_parameters(schema: &mut Value) {
     match schema {
         Value::Array(items) => items.iter_mut().for_each(allow_parameters),

@@ -1,5 +1,8 @@
-//! `--set train.trees=50`: a value put at its place before the file is read as a job, so that it is checked as if it stood
-//! there. Lists take a number (`checks[0].name`), steps their id or their name (`features.impute.strategy`).
+//! Command-line overrides by key path, such as `--set train.trees=50`.
+//!
+//! The value is inserted into the YAML tree before the job is parsed, so it is validated as if it were in the file.
+//! List items are addressed by index (`checks[0].name`), and feature steps also by ID or name
+//! (`features.impute.strategy`).
 
 use super::read::join;
 use super::sections::JOB;
@@ -9,13 +12,13 @@ use super::{Diagnostic, Place};
 
 type Refusal = (String, String);
 
-/// Whether `--set` means a place in the job and no declared parameter.
+/// Returns whether a `--set` name is a key path in the job rather than a declared parameter.
 pub fn is_place(name: &str, declared: &[&str]) -> bool {
     let is_parameter = name.starts_with("params.") || declared.contains(&name);
     !is_parameter && (name.contains(['.', '[']) || (JOB.keys.contains(&name) && name != "params"))
 }
 
-/// Puts all values that have a place, in order.
+/// Applies all key path overrides, in order.
 pub fn apply(root: &mut Node, set: &[(String, String)], diagnostics: &mut Vec<Diagnostic>) {
     for (path, text) in set {
         if !is_place(path, &declared(root)) {
@@ -41,7 +44,7 @@ fn node(value: Yaml) -> Node {
     Node { place: Place::default(), range: (0, 0), value }
 }
 
-/// A list, a map or quoted text as YAML has them; all else is one value as it stands.
+/// Parses an override value. Lists, maps and quoted strings are parsed as YAML. Anything else is a single plain scalar.
 pub fn value(text: &str) -> Node {
     let mut refused = Vec::new();
     let parsed = text.starts_with(['[', '{', '"', '\'']).then(|| yaml::parse(text, &mut refused)).flatten();
@@ -51,7 +54,7 @@ pub fn value(text: &str) -> Node {
     }
 }
 
-/// The same without places: they would be taken for those of the file.
+/// Removes the source locations from a tree, because they would be mistaken for locations in the job file.
 fn nowhere(parsed: Node) -> Node {
     node(match parsed.value {
         Yaml::List(items) => Yaml::List(items.into_iter().map(nowhere).collect()),
@@ -63,7 +66,7 @@ fn nowhere(parsed: Node) -> Node {
     })
 }
 
-/// Puts a value at `rest` below a node whose own path is `path`.
+/// Sets the value at the relative path `rest` below the node `at`, whose own path is `path`.
 pub fn put(at: &mut Node, path: &str, rest: &str, new: Node) -> Result<(), Refusal> {
     if rest.is_empty() {
         *at = new;
@@ -72,7 +75,7 @@ pub fn put(at: &mut Node, path: &str, rest: &str, new: Node) -> Result<(), Refus
     if at.is_null() {
         at.value = Yaml::Map(Vec::new());
     }
-    // The short form of what is set stands for one key of the long form.
+    // Expand a short form, which represents one key of the long form, so that other keys can be added.
     let short = match path.split(['.', '[']).next() {
         Some("features") if path != "features" => Some("columns"),
         Some("tables") if path != "tables" => Some("path"),
@@ -99,13 +102,13 @@ pub fn put(at: &mut Node, path: &str, rest: &str, new: Node) -> Result<(), Refus
             put(item, &format!("{path}[]"), rest, new)
         }
         Yaml::Scalar { text, .. } => {
-            let message = format!("`{path}` is `{}` and holds nothing else", shorten(text));
+            let message = format!("`{path}` is the single value `{}` and has no nested keys", shorten(text));
             Err((message, format!("write --set {path}=VALUE")))
         }
     }
 }
 
-/// What stands behind a key in a path: the rest without its dot.
+/// Strips a leading key and its dot from a path. Returns `None` if the path does not start with that key.
 fn behind<'p>(rest: &'p str, key: &str) -> Option<&'p str> {
     let rest = rest.strip_prefix(key)?;
     match rest.chars().next() {
@@ -115,34 +118,35 @@ fn behind<'p>(rest: &'p str, key: &str) -> Option<&'p str> {
     }
 }
 
-/// The next key of a map: the longest that is there, since keys may hold dots themselves, or else up to the next dot.
+/// Splits off the next key of a path. Keys may contain dots, so the longest existing key wins. A new key ends at the
+/// next dot.
 fn next_key<'p>(entries: &[Entry], path: &str, rest: &'p str) -> Result<(&'p str, &'p str), Refusal> {
     let there = entries.iter().filter_map(|entry| Some((entry.key.len(), behind(rest, &entry.key)?)));
     if let Some((length, rest_of)) = there.max_by_key(|(length, _)| *length) {
         return Ok((&rest[..length], rest_of));
     }
-    // A setting that is searched is called by its whole path.
+    // The key of a search space entry is a full path.
     if path == "tune.space" {
         return Ok((rest, ""));
     }
-    // A limit is called by segment and metric.
+    // The key of a metric threshold is `split.metric`.
     let dots = if path == "evaluate.limits" { 2 } else { 1 };
     let end = rest.match_indices(['.', '[']).map(|(at, _)| at).nth(dots - 1).unwrap_or(rest.len());
     let key = &rest[..end];
     match behind(rest, key).filter(|_| !key.is_empty()) {
         Some(rest) => Ok((key, rest)),
         None => Err((
-            format!("`{}` is no path", shorten(rest)),
-            "write it as in train.trees=50 or features[0].impute.strategy=mean".into(),
+            format!("`{}` is not a valid path", shorten(rest)),
+            "use a path such as train.trees=50 or features[0].impute.strategy=mean".into(),
         )),
     }
 }
 
-/// The next item of a list: by its number, or a step's arguments by its id or name.
+/// Finds the list item that a path starts with, by index. Also finds a step's arguments by the step's ID or name.
 fn next_item<'n, 'p>(items: &'n mut [Node], path: &str, rest: &'p str) -> Result<(&'n mut Node, &'p str), Refusal> {
     let many = items.len();
     if let Some((number, behind)) = rest.strip_prefix('[').and_then(|inner| inner.split_once(']')) {
-        let missing = || (format!("`{path}` has no item [{}]", shorten(number)), format!("it has {many}, from [0] on"));
+        let missing = || (format!("`{path}` has no item [{}]", shorten(number)), format!("the number of items is {many}, and indices start at [0]"));
         let item = number.parse::<usize>().ok().filter(|i| *i < many).ok_or_else(missing)?;
         return Ok((&mut items[item], behind.strip_prefix('.').unwrap_or(behind)));
     }
@@ -158,7 +162,7 @@ fn next_item<'n, 'p>(items: &'n mut [Node], path: &str, rest: &'p str) -> Result
             };
             names.push(id.to_owned());
             if id == name {
-                // An id stands beside the step that it names.
+                // An `id` key is a sibling of the step that it names.
                 let step = if entry.key == "id" { entries.iter().position(|other| other.key != "id") } else { Some(j) };
                 found.extend(step.map(|step| (i, step)));
             }
@@ -167,15 +171,15 @@ fn next_item<'n, 'p>(items: &'n mut [Node], path: &str, rest: &'p str) -> Result
     match found.as_slice() {
         [(i, j)] => match &mut items[*i].value {
             Yaml::Map(entries) => Ok((&mut entries[*j].value, behind)),
-            _ => unreachable!("it was a map above"),
+            _ => unreachable!("the item was matched as a map above"),
         },
         [] => {
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
-            Err((format!("`{path}` has nothing called `{}`", shorten(name)), did_you_mean(name, &names)))
+            Err((format!("`{path}` has no item named `{}`", shorten(name)), did_you_mean(name, &names)))
         }
         several => {
             let places: Vec<String> = several.iter().map(|(i, _)| format!("{path}[{i}]")).collect();
-            Err((format!("`{path}` has several `{}`", shorten(name)), format!("say which: {}", places.join(", "))))
+            Err((format!("`{path}` has several items named `{}`", shorten(name)), format!("select one by index: {}", places.join(", "))))
         }
     }
 }

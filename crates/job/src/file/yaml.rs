@@ -1,5 +1,7 @@
-//! YAML 1.2 (core schema) as a tree with places. Bounded in size, depth, nodes and what aliases may
-//! expand to; duplicate keys, merge keys and tags are refused. Knows nothing of jobs.
+//! YAML 1.2 (core schema) parsing into a tree with source locations, built on the events of `saphyr-parser`.
+//!
+//! The input size, nesting depth, node count and alias expansion are all limited. Duplicate keys, merge keys and tags
+//! other than `!!str` are rejected. This module is independent of the job grammar.
 
 use std::collections::BTreeMap;
 
@@ -7,23 +9,23 @@ use saphyr_parser::{Event, Marker, Parser, ScalarStyle, ScanError, Span};
 
 use super::{Diagnostic, MAX_BYTES, Place};
 
-/// Deepest nesting of lists and maps.
+/// Maximum nesting depth of lists and maps.
 pub const MAX_DEPTH: usize = 64;
-/// Most nodes, aliases expanded.
+/// Maximum number of nodes after expanding aliases.
 pub const MAX_NODES: usize = 100_000;
-/// Most text in scalars, aliases expanded, in bytes.
+/// Maximum total size of scalars in bytes after expanding aliases.
 const MAX_TEXT: usize = 4 * MAX_BYTES;
 
-/// A value and where it stands.
+/// A YAML value with its source location.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Node {
     pub place: Place,
-    /// Characters of the source that the value takes, from the first to after the last.
+    /// The half-open range of character indices that the value occupies in the source.
     pub range: (usize, usize),
     pub value: Yaml,
 }
 
-/// What a value is.
+/// The content of a node.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Yaml {
     Scalar { text: String, style: Style },
@@ -31,7 +33,7 @@ pub enum Yaml {
     Map(Vec<Entry>),
 }
 
-/// How a scalar is written; only plain ones may be anything but text.
+/// The syntax of a scalar. Only plain scalars can resolve to a type other than string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Style {
     Plain,
@@ -39,7 +41,7 @@ pub enum Style {
     Block,
 }
 
-/// One `key: value`.
+/// A `key: value` entry of a map.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Entry {
     pub key: String,
@@ -47,7 +49,7 @@ pub struct Entry {
     pub value: Node,
 }
 
-/// A scalar by the core schema.
+/// A scalar resolved according to the YAML core schema.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Core {
     Null,
@@ -58,18 +60,18 @@ pub enum Core {
 }
 
 impl Node {
-    /// True for `~`, `null` and nothing at all.
+    /// Returns true for `~`, `null` and an empty value.
     pub fn is_null(&self) -> bool {
         matches!(&self.value, Yaml::Scalar { text, style: Style::Plain } if core(text) == Core::Null)
     }
 
-    /// The entry of a key, if this is a map that has it.
+    /// Returns the entry for `key`, if this node is a map that contains it.
     pub fn entry(&self, key: &str) -> Option<&Entry> {
         let Yaml::Map(entries) = &self.value else { return None };
         entries.iter().find(|entry| entry.key == key)
     }
 
-    /// What the value is, for messages.
+    /// Describes the value for an error message.
     pub fn describe(&self) -> String {
         match &self.value {
             Yaml::List(_) => "a list".into(),
@@ -80,18 +82,18 @@ impl Node {
     }
 }
 
-/// What a scalar is, for messages.
+/// Describes a scalar for an error message.
 pub fn describe_core(value: &Core) -> String {
     match value {
         Core::Null => "nothing".into(),
         Core::Bool(b) => format!("`{b}`"),
         Core::Int(i) => format!("the number {i}"),
         Core::Float(f) => format!("the number {f}"),
-        Core::Text(t) => format!("the text `{}`", shorten(t)),
+        Core::Text(t) => format!("the string `{}`", shorten(t)),
     }
 }
 
-/// At most 40 characters, on one line.
+/// Truncates a string to its first line and at most 40 characters, for use in messages.
 pub fn shorten(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     match line.char_indices().nth(40) {
@@ -132,7 +134,7 @@ fn number(text: &str) -> Option<Core> {
     let whole = digits(unsigned);
     let mut rest = &unsigned[whole..];
     if rest.is_empty() && whole > 0 {
-        // An integer too wide for 128 bits stays a number; whoever wants an integer refuses it.
+        // An integer that overflows 128 bits becomes a float, which callers that require an integer reject.
         return text.parse().map(Core::Int).or_else(|_| text.parse().map(Core::Float)).ok();
     }
     let mut fraction = 0;
@@ -160,8 +162,8 @@ fn radix(digits: &str, radix: u32) -> Option<Core> {
     i128::from_str_radix(digits, radix).map(Core::Int).ok()
 }
 
-/// Reads the one document of a text. `None` after an error that leaves no tree; other errors (duplicate
-/// keys …) are recorded and the first value is kept.
+/// Parses a single YAML document. Returns `None` after a fatal error. Other errors, such as a duplicate key, are
+/// recorded, and the first value is retained.
 pub fn parse(text: &str, diagnostics: &mut Vec<Diagnostic>) -> Option<Node> {
     let mut builder = Builder { diagnostics, frames: Vec::new(), anchors: BTreeMap::new(), nodes: 0, text: 0, root: None };
     match builder.run(text) {
@@ -201,7 +203,7 @@ impl Builder<'_> {
     fn run(&mut self, text: &str) -> Result<(), Diagnostic> {
         let start = Place { line: 1, column: 1, width: 1 };
         if text.len() > MAX_BYTES {
-            let message = format!("the file has {} bytes; at most {MAX_BYTES} are read", text.len());
+            let message = format!("the file has {} bytes, but at most {MAX_BYTES} are allowed", text.len());
             return Err(Diagnostic::new(Place::default(), "", message));
         }
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
@@ -212,7 +214,7 @@ impl Builder<'_> {
             if matches!(event, Event::DocumentStart(_)) {
                 documents += 1;
                 if documents > 1 {
-                    return Err(Diagnostic::new(place(&span), "", "a job file holds one document, this is a second one"));
+                    return Err(Diagnostic::new(place(&span), "", "found a second YAML document; a job file must contain only one"));
                 }
             }
             self.event(event, &span)?;
@@ -264,7 +266,7 @@ impl Builder<'_> {
         if let Some(Frame::Map { key: key @ None, .. }) = self.frames.last_mut() {
             if style == Style::Plain && text == "<<" {
                 let mut error = Diagnostic::new(place(span), "", "merge keys (`<<`) are not supported");
-                error.help("write the keys out, or use an alias (`*name`) for a whole value");
+                error.help("list the keys explicitly, or use an alias (`*name`) for an entire value");
                 return Err(error);
             }
             *key = Some((text, place(span)));
@@ -283,7 +285,7 @@ impl Builder<'_> {
             return Err(tag_error(span));
         }
         if matches!(self.frames.last(), Some(Frame::Map { key: None, .. })) {
-            return Err(Diagnostic::new(place(span), "", "a key must be plain text, not a list or a map"));
+            return Err(Diagnostic::new(place(span), "", "a key must be a string, not a list or a map"));
         }
         if self.frames.len() >= MAX_DEPTH {
             return Err(Diagnostic::new(place(span), "", format!("nested deeper than {MAX_DEPTH} levels")));
@@ -295,7 +297,7 @@ impl Builder<'_> {
         let (start, place, anchor, value) = match self.frames.pop() {
             Some(Frame::List { start: (start, place), anchor, items }) => (start, place, anchor, Yaml::List(items)),
             Some(Frame::Map { start: (start, place), anchor, entries, .. }) => (start, place, anchor, Yaml::Map(entries)),
-            None => return Err(Diagnostic::new(self::place(span), "", "a list or map ends that never began")),
+            None => return Err(Diagnostic::new(self::place(span), "", "unexpected end of a list or map")),
         };
         let node = Node { place, range: (start.index(), span.end.index()), value };
         self.remember(anchor, &node, span)?;
@@ -305,17 +307,17 @@ impl Builder<'_> {
 
     fn alias(&mut self, anchor: usize, span: &Span) -> Result<(), Diagnostic> {
         if matches!(self.frames.last(), Some(Frame::Map { key: None, .. })) {
-            return Err(Diagnostic::new(place(span), "", "a key must be plain text, not an alias"));
+            return Err(Diagnostic::new(place(span), "", "a key must be a string, not an alias"));
         }
         let Some(node) = self.anchors.get(&anchor).cloned() else {
-            return Err(Diagnostic::new(place(span), "", "the alias stands inside the value that it names"));
+            return Err(Diagnostic::new(place(span), "", "the alias is inside the value that it refers to"));
         };
         let (nodes, text, height) = measure(&node);
         if self.frames.len() + height > MAX_DEPTH {
             return Err(Diagnostic::new(
                 place(span),
                 "",
-                format!("with this alias expanded nested deeper than {MAX_DEPTH} levels"),
+                format!("expanding this alias nests values deeper than {MAX_DEPTH} levels"),
             ));
         }
         self.charge(nodes, text, span)?;
@@ -323,7 +325,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Keeps a copy for aliases; the copy counts, so that nested anchors cannot multiply memory.
+    /// Stores a copy of an anchored node for later aliases. The copy counts toward the limits, so nested anchors cannot
+    /// multiply memory use.
     fn remember(&mut self, anchor: usize, node: &Node, span: &Span) -> Result<(), Diagnostic> {
         if anchor > 0 {
             let (nodes, text, _) = measure(node);
@@ -351,7 +354,7 @@ impl Builder<'_> {
                 let (key, place) = key.take().expect("a value follows its key: a frame without key takes scalars as keys");
                 match seen.get(&key) {
                     Some(first) => {
-                        let message = format!("`{key}` is given twice; first on line {}, column {}", first.line, first.column);
+                        let message = format!("duplicate key `{key}`; it first appears on line {}, column {}", first.line, first.column);
                         let mut error = Diagnostic::new(place, key, message);
                         error.help("keep one of them");
                         self.diagnostics.push(error);
@@ -366,7 +369,7 @@ impl Builder<'_> {
     }
 }
 
-/// Nodes, bytes of text and height of a tree.
+/// Returns the node count, the total size of scalars and keys in bytes, and the height of a tree.
 fn measure(node: &Node) -> (usize, usize, usize) {
     let join = |(nodes, text, height): (usize, usize, usize), child: &Node, key: usize| {
         let (n, t, h) = measure(child);
@@ -386,7 +389,7 @@ fn place(span: &Span) -> Place {
 
 fn tag_error(span: &Span) -> Diagnostic {
     let mut error = Diagnostic::new(place(span), "", "tags (`!…`) are not supported");
-    error.help("quote the value if it is text");
+    error.help("quote the value if it is a string");
     error
 }
 
@@ -397,13 +400,13 @@ fn scan_error(error: &ScanError, text: &str) -> Diagnostic {
     let mut diagnostic = Diagnostic::new(place, "", format!("not valid YAML: {}", error.info()));
     let line = text.lines().nth(place.line - 1).unwrap_or_default();
     if error.info().contains("unknown anchor") {
-        diagnostic.help("`*name` repeats a value that was marked `&name` before; quote it if it is text");
+        diagnostic.help("`*name` refers to a value that was marked with `&name` earlier; quote it if it is a string");
     } else if error.info().contains("anchor") || error.info().contains("alias") {
-        diagnostic.help("`*` and `&` have a meaning of their own at the start of a value: quote it, as in \"*\"");
+        diagnostic.help("`*` and `&` have a special meaning at the start of a value: quote it, as in \"*\"");
     } else if error.info().contains("while parsing a flow") {
         diagnostic.help("a `{` or `[` is not closed, or a comma is missing");
     } else if error.info().contains("mapping values") || line.matches(": ").count() > 1 {
-        diagnostic.help("quote a value that holds `: `");
+        diagnostic.help("quote values that contain `: `");
     } else if line.contains('\t') {
         diagnostic.help("indent with spaces, not tabs");
     }

@@ -1,4 +1,4 @@
-//! Calendar days in a time zone: windows that are an hour shorter or longer when they span a change of the clocks.
+//! Calendar days in a time zone. A window is an hour shorter or longer when it spans a daylight saving time change.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use super::{ColumnTypes, EventFeature, HistorySpec, NAME, TimeBounds, TimedTable
 use crate::features::zone::Zone;
 
 pub(super) const DAY_SECONDS: i64 = 86_400;
-/// The weeks from 1970 to 2100, in which clock changes are looked for.
+/// Number of weeks from 1970 to 2100, the period that is searched for offset changes.
 const WEEKS: i64 = 6_784;
 
 /// The UTC offsets of a time zone, sampled once a week.
@@ -24,7 +24,7 @@ impl WeeklyOffsets {
         let weeks = days as usize / 7;
         let mut shifts = BTreeSet::new();
         for (week, offset) in self.0.iter().enumerate() {
-            // Either end of a window lies between two samples, so the neighbouring ones count too.
+            // Each end of a window lies between two samples, so include the neighboring samples.
             let earlier = &self.0[week.saturating_sub(weeks + 2)..=week.saturating_sub(weeks.saturating_sub(1))];
             shifts.extend(earlier.iter().map(|before| offset - before).filter(|shift| *shift != 0));
         }
@@ -65,7 +65,7 @@ pub(super) fn stored_zone_warning(spec: &HistorySpec, stored: ColumnTypes<'_>) -
 /// Returns a warning for each table of events that seems to hold dates as timestamps, as pandas writes them, if the rows have
 /// times of day.
 pub(super) fn midnight_warnings(spec: &HistorySpec, stored: ColumnTypes<'_>, bounds: TimeBounds<'_>) -> Vec<String> {
-    // `None` stands for a column that does not hold timestamps, and `false` includes unknown bounds.
+    // Returns `None` for a column that does not hold timestamps, and `Some(false)` if the bounds are unknown.
     let has_only_midnights = |table: &TimedTable| {
         let DataType::Timestamp(_, zone) = stored(&table.name, &table.time)? else { return None };
         let bounds = bounds(&table.name, &table.time);
@@ -80,10 +80,10 @@ pub(super) fn midnight_warnings(spec: &HistorySpec, stored: ColumnTypes<'_>, bou
     daily.map(|table| describe_same_day_leak(table, "seems to hold dates as timestamps at midnight")).collect()
 }
 
-/// Returns the warning for events whose dates are not of the type DATE. `evidence` says what the column holds instead.
+/// Returns the warning for events whose dates are not of type DATE. `evidence` describes what the column holds instead.
 pub(super) fn describe_same_day_leak(events: &TimedTable, evidence: &str) -> String {
     format!(
-        "{NAME}.{}: column `{}` {evidence}, so a row sees the events of its whole day, even later ones; if they are known only \
+        "{NAME}.{}: column `{}` {evidence}, so a row sees all events of its day, even later ones; if they are known only \
          when their day is over, CAST the column to DATE in a table with `sql`, and otherwise to TIMESTAMP",
         events.name, events.time
     )

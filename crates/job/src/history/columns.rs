@@ -1,6 +1,6 @@
-//! The expressions that read times, keys and values of a history, which depend on the types of the columns.
+//! Type-dependent SQL expressions that read the times, keys and values of a `history` section.
 //!
-//! A column of unknown type is read as it is, so that the SQL planner reports it if it does not exist.
+//! A column of unknown type is read unchanged, so that the SQL planner reports it if it does not exist.
 
 use arrow_schema::DataType;
 
@@ -19,7 +19,7 @@ impl ColumnReader<'_> {
         (self.types)(&self.table.name, column).filter(|data_type| !data_type.is_null())
     }
 
-    /// Returns how error messages name a column, as a SQL string.
+    /// Returns the column's label for error messages, as a SQL string.
     fn label(&self, column: &str) -> String {
         label_column(&self.table.name, column)
     }
@@ -113,7 +113,7 @@ pub(super) fn type_warnings(spec: &HistorySpec, types: ColumnTypes<'_>) -> Vec<S
             "{NAME}: column `{time}` of `{name}` holds numbers, which are read as seconds since 1970; to make that explicit, \
              convert it with to_timestamp_seconds in a table with `sql`"
         );
-        // A table may be its own history.
+        // The same table may supply both the rows and the events.
         if !warnings.contains(&warning) {
             warnings.push(warning);
         }
@@ -131,7 +131,7 @@ pub(super) fn type_warnings(spec: &HistorySpec, types: ColumnTypes<'_>) -> Vec<S
                 ));
             }
         }
-        // A row that stands at midnight in UTC does not see an event at that same time.
+        // A row at midnight UTC does not see an event at that same time.
         let is_exposed = spec.zone.is_some() || !rows.has_dates();
         if is_exposed && events.type_of(&source.table.time).is_some_and(|data_type| data_type.is_string()) {
             warnings.push(describe_same_day_leak(&source.table, "holds strings, and one with only a date is read as midnight"));

@@ -1,8 +1,9 @@
 //! Point-in-time features: the `history` section of a job, and the SQL view that computes it.
 //!
-//! The right SQL depends on the column types, which are unknown when the job file is read. The view is therefore stored as
-//! generic SQL behind a comment that holds the [`HistorySpec`], and the planner generates it again for the actual types.
-//! The comment travels wherever a view does. A view without it, such as that of an older model, is planned as it is.
+//! The right SQL depends on the column types, which are unknown when the job file is read. The view is therefore stored
+//! as generic SQL after a comment that holds the [`HistorySpec`], and the planner generates it again for the actual
+//! types. The comment is part of the view's SQL, so it is stored and sent with it. A view without it, such as that of
+//! an older model, is planned unchanged.
 
 mod calendar;
 mod columns;
@@ -18,7 +19,7 @@ use crate::{JobError, Table};
 /// The name of the section and of its view.
 pub const NAME: &str = "history";
 
-/// Begins the first line of the view's SQL. The specification follows as JSON.
+/// Prefix of the first line of the view's SQL. The specification follows as JSON.
 const SPEC_COMMENT: &str = "-- sheaf history: ";
 
 /// The contents of a `history` section.
@@ -67,7 +68,7 @@ pub(crate) enum EventFeature {
 /// A duration before a row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lookback {
-    /// The spelling in the job file, which ends the names of the columns.
+    /// The duration as written in the job file. It is the suffix of the column names.
     name: String,
     /// The duration as a SQL interval and in seconds; absent for `all`.
     length: Option<(String, u64)>,
@@ -120,7 +121,7 @@ pub type TimeBounds<'a> = &'a dyn Fn(&str, &str) -> Vec<i64>;
 pub struct TypedHistory {
     /// The query.
     pub sql: String,
-    /// Warnings, each beginning with its place in the job file.
+    /// Warnings, each prefixed with its key path in the job file.
     pub warnings: Vec<String>,
 }
 

@@ -1,7 +1,9 @@
-//! The SQL of a history: rows and events in one timeline per entity, and window functions over it.
+//! SQL generation for point-in-time features: merges rows and events into one timeline per entity, and applies window
+//! functions to it.
 //!
-//! An event is placed one nanosecond after its time, so that no row sees itself or a simultaneous event. Events that have
-//! only a date are ordered by a second column, the calendar day, so that no row sees the events of its own day either.
+//! An event is placed one nanosecond after its time, so that no row sees itself or a simultaneous event. Events that
+//! have only a date are ordered by a second column, the calendar day, so that no row sees the events of its own day
+//! either.
 
 use super::calendar::WeeklyOffsets;
 use super::columns::ColumnReader;
@@ -58,7 +60,7 @@ pub(super) fn generate_sql(spec: &HistorySpec, types: ColumnTypes<'_>) -> Result
     ))
 }
 
-/// The parts of the query so far.
+/// A builder for the parts of the query.
 struct Timeline<'a> {
     rows: ColumnReader<'a>,
     /// The name of the time zone, as a SQL string.
@@ -71,7 +73,7 @@ struct Timeline<'a> {
     features: Vec<String>,
     /// A branch of the union for each table of events.
     branches: String,
-    /// Whether a window is ordered by [`DAY`].
+    /// True if any window is ordered by [`DAY`].
     uses_days: bool,
 }
 
@@ -171,7 +173,7 @@ impl Timeline<'_> {
     }
 }
 
-/// Returns what a feature reads of each event.
+/// Returns the per-event expression that a feature aggregates.
 fn argument_of(feature: &EventFeature, events: &ColumnReader<'_>, time: &str) -> String {
     match feature {
         EventFeature::Count(_) => "true".to_owned(),

@@ -1,13 +1,15 @@
-//! The Hessian of a logistic regression of many classes over a part of the rows: what the last steps of a fit go by.
+//! The Hessian of multinomial logistic regression, estimated from a sample of the rows. It preconditions the final
+//! L-BFGS steps.
 
 use crate::kernels::{self, Affine, CHUNK, Design, Level, Linear, Loss, Rows};
 use crate::linalg::Symmetric;
 use crate::math;
 
-/// Of the mean curvature: keeps the matrix from being singular, since all classes may move alike.
+/// The ridge added to the diagonal, relative to its mean. Without it the Hessian is singular, because shifting all
+/// classes equally does not change the loss.
 const RIDGE: f64 = 1e-6;
 
-/// What is known of the rows: the classes' numbers, weights (absent: 1), and what those of a class are multiplied with.
+/// The class index and weight (1 if absent) of each row, and the weight multiplier of each class.
 #[derive(Clone, Copy)]
 pub(super) struct Classes<'a> {
     pub target: &'a [f64],
@@ -15,8 +17,10 @@ pub(super) struct Classes<'a> {
     pub factors: &'a [f64],
 }
 
-/// Σ weight and, for each pair of classes k ≤ l, Σ weight · p_k · ([k = l] − p_l) · t t' in the columns `[1, t_1 … t_p]` (upper triangle by rows), over
-/// one of so many chunks of rows.
+/// Computes the Hessian sums over every `stride`-th chunk of rows.
+///
+/// Returns Σ weight and, for each pair of classes k ≤ l, Σ weight · p_k · ([k = l] − p_l) · t t' over the columns `[1,
+/// t_1 … t_p]`, as an upper triangle in row-major order.
 pub(super) fn curvature(
     level: Level,
     design: &Design<'_>,
@@ -40,7 +44,8 @@ pub(super) fn curvature(
             let weight: Vec<f64> = both.map(|((p, q), w)| w * p * other(*q)).collect();
             let rows = Rows { target: &vec![0.0; part.rows], weight: Some(&weight), offset: None, class_weight: None };
             let linear = Linear { intercept: 0.0, shift: &nothing, weight: &nothing };
-            // The curvature of the squared loss is the weight.
+            // The second derivative of the squared loss is the row weight, so its kernel computes the weighted Gram
+            // matrix.
             let found = kernels::second_order(level, Loss::Squared, &part, linear, affine, rows).hessian;
             let sign = if k == l { 1.0 } else { -1.0 };
             sums.iter_mut().zip(found).for_each(|(sum, x)| *sum += sign * x);
@@ -49,7 +54,8 @@ pub(super) fn curvature(
     (total, sums)
 }
 
-/// Of each class for some rows, and what these weigh.
+/// Returns the probabilities of each class for a chunk of rows that starts at row `first`, and the weights of those
+/// rows.
 fn probabilities(
     level: Level,
     part: &Design<'_>,
@@ -71,13 +77,14 @@ fn probabilities(
     (margins, (first..first + part.rows).map(weight).collect())
 }
 
-/// The matrix of all coordinates, class after class: with an intercept each or without, and with `l2` on the diagonal.
+/// Assembles the Hessian of all coordinates, ordered by class, and adds `l2` to its diagonal. Each class has an
+/// intercept coordinate if `has_intercept` is set.
 pub(super) fn matrix(classes: usize, has_intercept: bool, l2: &[f64], (weight, sums): (f64, &[f64])) -> Symmetric {
     let side = l2.len() / classes;
     let (columns, skipped) = (side + usize::from(!has_intercept), usize::from(!has_intercept));
     let blocks: Vec<Symmetric> =
         sums.chunks_exact(columns * (columns + 1) / 2).map(|packed| Symmetric::new(columns, packed.to_vec())).collect();
-    // Pairs of a class with itself and those behind it.
+    // The blocks are stored for each class k and each class l ≥ k.
     let block = |k: usize, l: usize| &blocks[k * classes - k * (k + 1) / 2 + l];
     let value = |i: usize, j: usize| block(i / side, j / side).at(i % side + skipped, j % side + skipped) / weight;
     let mut out = Symmetric::new(
@@ -95,7 +102,7 @@ mod tests {
     use super::*;
     use crate::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
 
-    /// Beside differences of the gradient.
+    /// Compares the Hessian with central differences of the gradient.
     #[test]
     fn it_is_how_the_gradient_changes() {
         let rows = 700;

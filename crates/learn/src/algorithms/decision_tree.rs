@@ -1,4 +1,4 @@
-//! A decision tree.
+//! The decision tree learner (CART).
 
 use super::forests::{Forest, Line, SINGLE, build, entry, from_params};
 use super::gradient_boosting::{CLASSES, NUMBERS};
@@ -6,12 +6,12 @@ use crate::kernels::Level;
 use crate::registry::Entry;
 use crate::shard::Schema;
 
-/// The line in the registry.
+/// The registry entry.
 pub const ENTRY: Entry = Entry {
     details: &["explain", "leaves", "staged"],
     ..entry(Line {
         name: "decision_tree",
-        summary: "one tree",
+        summary: "a single decision tree for classification or regression",
         same: &["cart", "tree"],
         answers: &[("DecisionTreeClassifier", CLASSES), ("DecisionTreeRegressor", NUMBERS)],
         params: SINGLE,

@@ -1,4 +1,5 @@
-//! Extremely randomized trees (P. Geurts, D. Ernst and L. Wehenkel, 2006): one drawn threshold a feature and node.
+//! Extremely randomized trees (P. Geurts, D. Ernst and L. Wehenkel, 2006). Each node tries one random threshold per
+//! feature.
 
 use super::forests::{Forest, Line, MANY, build, entry, from_params};
 use super::gradient_boosting::{CLASSES, NUMBERS};
@@ -6,10 +7,10 @@ use crate::kernels::Level;
 use crate::registry::Entry;
 use crate::shard::Schema;
 
-/// The line in the registry.
+/// The registry entry.
 pub const ENTRY: Entry = entry(Line {
     name: "extra_trees",
-    summary: "the mean of trees whose thresholds are drawn",
+    summary: "extremely randomized trees: an ensemble of trees with random split thresholds",
     same: &["extremely_randomized_trees", "xrt"],
     answers: &[("ExtraTreesClassifier", CLASSES), ("ExtraTreesRegressor", NUMBERS)],
     params: MANY,

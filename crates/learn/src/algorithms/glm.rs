@@ -1,5 +1,7 @@
-//! What linear and logistic regression share: one survey of the training rows, then steps of L-BFGS or
-//! Newton over them. Minimizes Σ w·loss / Σ w + l1·‖β‖₁ + l2/2·‖β‖₂², the intercept never penalised.
+//! Generalized linear models: the training code shared by linear and binary logistic regression.
+//!
+//! One statistics pass over the training rows is followed by L-BFGS or Newton steps. The objective is Σ w·loss / Σ w +
+//! l1·‖β‖₁ + l2/2·‖β‖₂². The intercept is never penalized.
 
 pub mod path;
 
@@ -18,48 +20,48 @@ use crate::program::elementwise::ElementwisePartial;
 use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::shard::{EncodedShard, Schema, Segment, Shared};
 
-/// Relative gradient above which a stalled fit is not called converged.
+/// A stalled fit counts as converged if its relative gradient norm is at most this.
 const STALLED_CONVERGED: f64 = 1e-6;
-/// Mean loss below which a logistic fit without penalty is taken for separated.
+/// An unregularized logistic fit whose mean loss is below this is reported as perfectly separated.
 const SEPARATED: f64 = 1e-7;
-/// Sums of a step whose memory counts for nothing.
+/// Partials with fewer sums than this are ignored in memory accounting.
 const FEW: usize = 1 << 16;
-/// Slots named in one warning.
+/// The maximum number of features listed in one warning.
 const NAMED: usize = 8;
 
-/// How the optimum is found.
+/// The optimization algorithm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Solver {
-    /// Second-order steps: the Gram matrix, for the squared loss once.
+    /// Newton's method. For the squared loss, the Gram matrix is computed only once.
     Newton,
-    /// First-order steps; with l1 OWL-QN.
+    /// L-BFGS, or OWL-QN if there is an L1 penalty.
     Lbfgs,
 }
 
-/// A generalized linear model to be fitted.
+/// The learner for a generalized linear model.
 #[derive(Debug, Clone)]
 pub struct Glm {
-    /// What is fitted.
+    /// The loss function.
     pub loss: Loss,
-    /// Weight of Σ |β_j|.
+    /// The strength of the L1 penalty, Σ |β_j|.
     pub l1: f64,
-    /// Weight of Σ β_j² / 2; absent: what [`Scaling`] takes where nobody chose one.
+    /// The strength of the L2 penalty, Σ β_j² / 2. If absent, [`FeatureScaling`] chooses the default.
     pub l2: Option<f64>,
-    /// Is there an intercept?
+    /// Whether to fit an intercept.
     pub fit_intercept: bool,
-    /// Does the penalty see standardised features? Absent: those of sparse columns as they are.
+    /// Whether the penalties apply to standardized features. By default, they do for all but sparse features.
     pub standardization: Option<bool>,
-    /// Weights of the classes.
+    /// The class weights.
     pub class_weight: ClassWeight,
-    /// How.
+    /// The optimization algorithm to start with.
     pub solver: Solver,
-    /// Steps of L-BFGS after which Newton's take over, where they can.
+    /// The number of L-BFGS iterations after which to switch to Newton's method; `None` never switches.
     pub patience: Option<u32>,
-    /// When to stop.
+    /// The stopping criteria.
     pub stop: Stop,
-    /// Instruction set.
+    /// The SIMD instruction set.
     pub level: Level,
-    /// Of the shards.
+    /// The schema of the shards.
     pub schema: Schema,
 }
 
@@ -68,20 +70,20 @@ pub struct Glm {
 pub struct FittedLinear {
     /// The model.
     pub model: Model,
-    /// Accepted steps of the optimizer.
+    /// The number of accepted optimizer steps.
     pub iterations: u32,
-    /// Whether the gradient fell below the tolerance, or to what rounding leaves.
+    /// Whether the gradient norm fell below the tolerance, or as far as rounding error allows.
     pub converged: bool,
     /// Weighted mean loss of the training rows, without penalties.
     pub loss: f64,
-    /// What the user should know: constant and dependent columns, a fit that did not converge.
+    /// Warnings about constant or collinear features and about convergence.
     pub warnings: Vec<String>,
-    /// What each feature adds to the score on average.
+    /// The mean contribution of each feature to the score.
     #[serde(default)]
     pub expected: Vec<f64>,
 }
 
-/// Where a fit stands.
+/// The coordinator's training state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct State {
     scaling: Option<Scaling>,
@@ -131,7 +133,8 @@ impl Optimizer {
         }
     }
 
-    /// Takes in an evaluation. An accepted point must be finite, a trial that is stepped back from need not.
+    /// Passes an evaluation to the optimizer. Fails if the accepted point is not finite; a rejected trial point need
+    /// not be.
     fn tell(&mut self, value: f64, gradient: &[f64], hessian: Option<Symmetric>) -> Result<Status, LearnError> {
         let (status, finite) = match self {
             Optimizer::Lbfgs(o) => (o.tell(value, gradient), o.is_finite()),
@@ -191,7 +194,7 @@ impl Algorithm for Glm {
     fn update(&self, state: &mut State, total: Option<Partial>) -> Result<Progress, LearnError> {
         let Some(total) = total else { return Err(LearnError::Data("there are no training rows".into())) };
         if !total.is_of(self.schema.features.len(), self.schema.width()) {
-            return Err(LearnError::Data("a partial is of another schema than the fit".into()));
+            return Err(LearnError::Data("partial result does not match the training schema".into()));
         }
         match total {
             Partial::Fault(fault) => return Err(LearnError::Data(fault)),
@@ -217,12 +220,12 @@ impl Algorithm for Glm {
 
     fn finish(&self, state: State) -> Result<FittedLinear, LearnError> {
         let (Some(scaling), Some(optimizer)) = (&state.scaling, &state.optimizer) else {
-            return Err(LearnError::Data("the fit has not begun".into()));
+            return Err(LearnError::Data("training has not started".into()));
         };
         let (intercept, coefficients) = self.split(optimizer.point());
         let (intercept, coefficients) = scaling.to_schema(&self.schema, intercept, coefficients);
         if !intercept.is_finite() || coefficients.iter().any(|c| !c.is_finite()) {
-            return Err(LearnError::Data("coefficients overflow: scale the features or the target".into()));
+            return Err(LearnError::Data("the coefficients overflow: scale the features or the target".into()));
         }
         let task = match self.loss {
             Loss::Squared => Task::Regression,
@@ -266,17 +269,18 @@ impl ElementwisePartial for Glm {
 }
 
 impl Glm {
-    /// Intercept (0 without one) and coefficients of an optimizer's point.
+    /// Splits an optimizer point into the intercept (0 if there is none) and the coefficients.
     fn split<'p>(&self, point: &'p [f64]) -> (f64, &'p [f64]) {
         if self.fit_intercept { (point[0], &point[1..]) } else { (0.0, point) }
     }
 
-    /// One value per optimizer coordinate: 0 for the intercept, `each` per slot.
+    /// Returns one value per optimizer coordinate: 0 for the intercept, then the values of `each`.
     fn coordinates(&self, each: impl Iterator<Item = f64>) -> Vec<f64> {
         self.fit_intercept.then_some(0.0).into_iter().chain(each).collect()
     }
 
-    /// What the penalties see of each optimizer coordinate. It is not collected: every step asks, and it may have megabytes.
+    /// Returns the penalty factor of each optimizer coordinate. It returns an iterator because every step needs the
+    /// factors, and they can take megabytes.
     fn penalised(&self, scaling: &Scaling) -> impl Iterator<Item = f64> {
         self.fit_intercept.then_some(0.0).into_iter().chain(scaling.penalised.iter().copied())
     }
@@ -298,7 +302,7 @@ impl Glm {
         absolute + 0.5 * squares
     }
 
-    /// An optimizer's point as a function of the stored columns.
+    /// Converts an optimizer point to a linear function of the stored columns.
     fn point(&self, scaling: &Scaling, at: &[f64]) -> Point {
         let (intercept, coefficients) = self.split(at);
         Point::of(&self.schema, scaling, intercept, coefficients)
@@ -313,7 +317,7 @@ impl Glm {
         self.compute(message, &design, rows)
     }
 
-    /// Rows of a shard as kernels see them.
+    /// Returns the design matrix and the targets of a range of rows.
     fn rows<'s>(
         &self,
         shard: &'s EncodedShard,
@@ -355,7 +359,7 @@ impl Glm {
         let shift = point.shifts(&numeric_slots(&self.schema));
         let lengths = affine.map_or([design.width; 2], |a| [a.shift.len(), a.scale.len()]);
         let (Some(shift), true) = (shift, point.weight.len() == design.width && lengths == [design.width; 2]) else {
-            return Err(LearnError::Data(format!("a step for {} slots met a schema of {}", point.weight.len(), design.width)));
+            return Err(LearnError::Data(format!("the step input has {} coefficients, but the schema has {}", point.weight.len(), design.width)));
         };
         let linear = Linear { intercept: point.intercept, shift: &shift, weight: &point.weight };
         Ok(match affine {
@@ -370,7 +374,7 @@ impl Glm {
         })
     }
 
-    /// From the survey to the optimizer's first question.
+    /// Derives the feature scaling from the dataset statistics, and initializes the optimizer.
     fn begin(&self, state: &mut State, survey: &Survey) -> Result<(), LearnError> {
         check(&self.schema, survey)?;
         let choices = Choices {
@@ -381,7 +385,7 @@ impl Glm {
         };
         let scaling = Scaling::new(&self.schema, survey, choices)?;
         if scaling.factor.iter().chain(&scaling.centre).any(|x| !x.is_finite()) || !scaling.weight.is_finite() {
-            return Err(LearnError::Data("features or weights overflow when they are summed: scale them down".into()));
+            return Err(LearnError::Data("the sum of the features or weights overflows: scale them down".into()));
         }
         let mut start = self.coordinates(std::iter::repeat_n(0.0, scaling.factor.len()));
         if self.fit_intercept {
@@ -399,7 +403,7 @@ impl Glm {
         Ok(())
     }
 
-    /// The gradient of the mean loss in the optimizer's coordinates, from sums over the stored columns.
+    /// Returns the gradient of the mean loss in optimizer coordinates, given the sums over the stored columns.
     fn slope(&self, scaling: &Scaling, residual: f64, sums: &[f64]) -> Vec<f64> {
         let numeric = numeric_slots(&self.schema);
         let slots = (0..sums.len()).map(|j| {
@@ -413,7 +417,7 @@ impl Glm {
         gradient
     }
 
-    /// Gradient and Hessian of the mean loss in the optimizer's coordinates.
+    /// Returns the gradient and Hessian of the mean loss in optimizer coordinates.
     fn slope_and_bend(&self, scaling: &Scaling, gradient: &[f64], hessian: Vec<f64>) -> (Vec<f64>, Symmetric) {
         let first = usize::from(!self.fit_intercept);
         let mut matrix = Symmetric::new(scaling.factor.len() + 1, hessian);
@@ -429,6 +433,7 @@ impl Glm {
         let mut gradient = self.slope(scaling, residual, sums);
         let value = self.penalise(scaling, optimizer.ask(), loss / scaling.weight, &mut gradient);
         let status = optimizer.tell(value, &gradient, None)?;
+        // Switch to Newton's method if L-BFGS has stalled or is converging slowly.
         if let (Some(patience), Optimizer::Lbfgs(slow)) = (self.patience, &*optimizer)
             && status != Status::Converged
             && (status != Status::Continue || slow.iterations() >= patience)
@@ -448,7 +453,7 @@ impl Glm {
         self.tell_means(state, mean, gradient, matrix)
     }
 
-    /// Takes in the mean loss with its gradient and Hessian, all without penalties.
+    /// Passes the unpenalized mean loss, gradient and Hessian to the optimizer, after adding the L2 penalty.
     fn tell_means(&self, state: &mut State, loss: f64, mut gradient: Vec<f64>, mut matrix: Symmetric) -> Result<(), LearnError> {
         let (scaling, optimizer) = begun(state)?;
         for (j, l2) in self.l2_penalties(scaling).into_iter().enumerate() {
@@ -459,7 +464,7 @@ impl Glm {
         Ok(())
     }
 
-    /// Adds the l2 penalty to a gradient; returns the loss with it.
+    /// Adds the L2 penalty to a gradient, and returns the penalized loss.
     fn penalise(&self, scaling: &Scaling, at: &[f64], loss: f64, gradient: &mut [f64]) -> f64 {
         let mut squares = 0.0;
         for ((g, x), f) in gradient.iter_mut().zip(at).zip(self.penalised(scaling)) {
@@ -475,18 +480,18 @@ impl Glm {
         let mut out = Vec::new();
         let still = names.iter().filter(|(j, _)| scaling.factor[*j] == 0.0);
         if let Some(list) = listed(still.map(|(_, name)| name.as_str())) {
-            out.push(format!("constant in the training rows, coefficient 0: {list}"));
+            out.push(format!("these features are constant in the training rows and get a coefficient of 0: {list}"));
         }
         if let Optimizer::Newton(newton) = optimizer {
             let (_, dependent) = newton.dependent().split_at(usize::from(self.fit_intercept));
             let told = names.iter().filter(|(j, _)| dependent[*j] && scaling.factor[*j] != 0.0);
             if let Some(list) = listed(told.map(|(_, name)| name.as_str())) {
-                out.push(format!("determined by the features before them, coefficient 0: {list}"));
+                out.push(format!("these features are collinear with earlier features and get a coefficient of 0: {list}"));
             }
         }
         let gradient = optimizer.relative_gradient();
         if self.loss == Loss::Logistic && self.l1 == 0.0 && scaling.l2 == 0.0 && loss < SEPARATED {
-            out.push("the classes are separated: coefficients grow without bound; set `l2` above 0".into());
+            out.push("the classes are perfectly separated, so the coefficients grow without bound; set `l2` above 0".into());
         } else if !converged {
             let steps = optimizer.iterations();
             let solver = match (optimizer, self.loss) {
@@ -496,30 +501,30 @@ impl Glm {
                 (Optimizer::Newton(_), _) => "",
             };
             out.push(format!(
-                "not converged after {steps} iterations: the gradient is {gradient:e} of its start; {solver}raise `max_iterations` or `l2`"
+                "the solver did not converge after {steps} iterations (relative gradient norm {gradient:e}); {solver}increase `max_iterations` or `l2`"
             ));
         }
         out
     }
 }
 
-/// Bytes of so many sums; 0 for so few that they are not counted.
+/// Returns the size in bytes of `sums` floats, or 0 if it is negligible.
 pub(super) fn summed(sums: usize) -> usize {
     if sums < FEW { 0 } else { sums * size_of::<f64>() }
 }
 
 fn overflow() -> LearnError {
-    LearnError::Data("the loss overflows: scale the features or the target (a larger unit, a logarithm)".into())
+    LearnError::Data("the loss overflows: scale the features or the target, for example with a larger unit or a logarithm".into())
 }
 
 fn begun(state: &mut State) -> Result<(&Scaling, &mut Optimizer), LearnError> {
     match (&state.scaling, &mut state.optimizer) {
         (Some(scaling), Some(optimizer)) => Ok((scaling, optimizer)),
-        _ => Err(LearnError::Data("a gradient came before the survey".into())),
+        _ => Err(LearnError::Data("received a gradient before the dataset statistics".into())),
     }
 }
 
-/// Σ l_j x_j² / 2.
+/// Returns the L2 penalty, Σ l2_j · x_j² / 2.
 pub(super) fn half_squares(x: &[f64], l2: &[f64]) -> f64 {
     let mut sum = 0.0;
     for (x, l) in x.iter().zip(l2) {
@@ -528,7 +533,7 @@ pub(super) fn half_squares(x: &[f64], l2: &[f64]) -> f64 {
     0.5 * sum
 }
 
-/// `a, b and 7 more`; nothing for nothing.
+/// Formats names as `a, b and 7 more`, or returns `None` if there are none.
 pub(super) fn listed<'n>(names: impl Iterator<Item = &'n str>) -> Option<String> {
     let names: Vec<&str> = names.collect();
     let more = names.len().saturating_sub(NAMED);

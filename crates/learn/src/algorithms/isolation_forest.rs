@@ -1,4 +1,4 @@
-//! Isolation forests (Liu, Ting, Zhou, 2008): anomalies without a target.
+//! The isolation forest learner (Liu, Ting and Zhou, 2008), for unsupervised anomaly detection.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use crate::registry::{Entry, Kind};
 use crate::shard::Schema;
 use crate::trees::params::seed;
 
-/// The line in the registry.
+/// The registry entry.
 pub const ENTRY: Entry = Entry {
     name: "isolation_forest",
-    summary: "a score between 0 and 1 for how anomalous a row is; learns without a target",
+    summary: "unsupervised anomaly detection; gives each row an anomaly score between 0 and 1",
     kind: Kind::Learner,
     same: &["iforest"],
     answers: &[],
@@ -36,21 +36,21 @@ pub const ENTRY: Entry = Entry {
 
 #[rustfmt::skip]
 const PARAMS: &[Param] = &[
-    row("trees", Range::Whole(1, 10_000), Unsaid::Is("100"), "number of trees").same(&["n_estimators", "ntrees", "num_estimators"]),
-    row("max_samples", Range::Whole(2, 65_536), Unsaid::Is("256"), "rows that a tree sees, drawn without replacement").same(&["sample_size"]),
-    row("max_features", SHARE, Unsaid::Is("1"), "share of the features that a tree sees"),
-    row("contamination", CONTAMINATION, Unsaid::Is("none"), "share of the training rows that are anomalies: predictions get a column `anomaly`"),
-    row("seed", Range::Whole(0, u64::MAX), Unsaid::Depends("the job's"), "of the samples of rows and features, and of the splits").same(&["random_state", "random_seed"]),
+    row("trees", Range::Whole(1, 10_000), Unsaid::Is("100"), "number of trees in the forest").same(&["n_estimators", "ntrees", "num_estimators"]),
+    row("max_samples", Range::Whole(2, 65_536), Unsaid::Is("256"), "number of rows sampled without replacement for each tree").same(&["sample_size"]),
+    row("max_features", SHARE, Unsaid::Is("1"), "fraction of the features sampled for each tree"),
+    row("contamination", CONTAMINATION, Unsaid::Is("none"), "expected fraction of anomalies in the training rows; if set, predictions include an `anomaly` column"),
+    row("seed", Range::Whole(0, u64::MAX), Unsaid::Depends("the job's `seed`"), "seed for sampling rows and features and for choosing splits").same(&["random_state", "random_seed"]),
 ];
 
 const CONTAMINATION: Range = Range::Other(
-    "none or a number above 0, at most 0.5",
+    "none or a number above 0 and at most 0.5",
     r#"{"oneOf": [{"const": "none"}, {"type": "number", "exclusiveMinimum": 0, "maximum": 0.5}]}"#,
 );
 
 const FOREIGN: &[(&str, &str)] = &[
-    ("bootstrap", "leave it out: rows are drawn without replacement"),
-    ("max_depth", "leave it out: the depth follows from `max_samples`"),
+    ("bootstrap", "remove it: rows are always sampled without replacement"),
+    ("max_depth", "remove it: the depth is derived from `max_samples`"),
 ];
 
 fn from_params(values: &BTreeMap<String, Value>, schema: &Schema) -> Result<IsolationForest, LearnError> {
@@ -101,12 +101,12 @@ mod tests {
         };
         check(&map_of(&json!({"trees": 50, "max_samples": 128, "contamination": 0.02, "max_features": 0.5})).unwrap()).unwrap();
         check(&map_of(&json!({"contamination": "none"})).unwrap()).unwrap();
-        refused(json!({"max_samples": 1}), "max_samples: 1 is not a whole number from 2 to 65536");
-        refused(json!({"contamination": 0.7}), "none or a number above 0, at most 0.5");
+        refused(json!({"max_samples": 1}), "max_samples: 1 is not an integer from 2 to 65536");
+        refused(json!({"contamination": 0.7}), "none or a number above 0 and at most 0.5");
         refused(json!({"contamination": "auto"}), "none or a number");
-        refused(json!({"max_features": 0}), "a number above 0, at most 1");
-        refused(json!({"n_estimators": 9}), "the name here is `trees`");
-        refused(json!({"trees": 10_001}), "10001 is not a whole number from 1 to 10000");
+        refused(json!({"max_features": 0}), "a number above 0 and at most 1");
+        refused(json!({"n_estimators": 9}), "use `trees` instead");
+        refused(json!({"trees": 10_001}), "10001 is not an integer from 1 to 10000");
         refused(json!({"tress": 9}), "did you mean `trees`?");
     }
 }

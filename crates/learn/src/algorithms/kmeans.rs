@@ -1,4 +1,4 @@
-//! k-means: clusters without a target.
+//! The k-means clustering learner.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,13 @@ use crate::registry::{Entry, Kind};
 use crate::shard::Schema;
 use crate::trees::params::seed;
 
-/// The line in the registry.
+/// The registry entry.
 pub const ENTRY: Entry = Entry {
     name: "kmeans",
-    summary: "clusters around centres; learns without a target",
+    summary: "k-means clustering (unsupervised)",
     kind: Kind::Learner,
     same: &["k_means", "KMeansClustering"],
-    answers: &[("MiniBatchKMeans", "it reads all rows in each step, on all workers")],
+    answers: &[("MiniBatchKMeans", "instead; it reads all rows in each iteration, in parallel on all workers")],
     params: PARAMS,
     foreign: FOREIGN,
     tasks: &[Task::Cluster],
@@ -37,23 +37,23 @@ pub const ENTRY: Entry = Entry {
 #[rustfmt::skip]
 const PARAMS: &[Param] = &[
     row("k", Range::Whole(1, 10_000), Unsaid::Needed, "number of clusters").same(&["n_clusters", "num_clusters", "clusters"]),
-    row("starts", Range::Whole(1, 50), Unsaid::Is("1"), "sets of first centres that are tried side by side, each the best of several").same(&["n_init"]),
-    row("max_iterations", COUNT, Unsaid::Is("300"), "steps at most").same(&["max_iter", "iterations"]),
-    row("tolerance", FROM_0, Unsaid::Is("0.0001"), "it ends when the centres' squared moves are below this times the mean variance of the features").same(&["tol"]),
-    row("seed", Range::Whole(0, u64::MAX), Unsaid::Depends("the job's"), "of the first centres").same(&["random_state", "random_seed"]),
+    row("starts", Range::Whole(1, 50), Unsaid::Is("1"), "number of initializations to run in parallel; the one with the lowest loss after 3 iterations is kept").same(&["n_init"]),
+    row("max_iterations", COUNT, Unsaid::Is("300"), "maximum number of iterations").same(&["max_iter", "iterations"]),
+    row("tolerance", FROM_0, Unsaid::Is("0.0001"), "convergence tolerance: training stops when the total squared shift of the cluster centers is at most this value times the mean feature variance").same(&["tol"]),
+    row("seed", Range::Whole(0, u64::MAX), Unsaid::Depends("the job's `seed`"), "seed for initializing the cluster centers").same(&["random_state", "random_seed"]),
 ];
 
 const FOREIGN: &[(&str, &str)] = &[
-    ("init", "leave it out: first centres are found by k-means‖"),
-    ("init_mode", "leave it out: first centres are found by k-means‖"),
-    ("init_steps", "leave it out: first centres are found by k-means‖"),
-    ("distance_measure", "leave it out: distances are Euclidean; `normalize` the features for the cosine"),
-    ("metric", "leave it out: distances are Euclidean; `normalize` the features for the cosine"),
+    ("init", "remove it: centers are always initialized with k-means|| (scalable k-means++)"),
+    ("init_mode", "remove it: centers are always initialized with k-means|| (scalable k-means++)"),
+    ("init_steps", "remove it: centers are always initialized with k-means|| (scalable k-means++)"),
+    ("distance_measure", "remove it: distances are Euclidean; for cosine distance, `normalize` the features"),
+    ("metric", "remove it: distances are Euclidean; for cosine distance, `normalize` the features"),
 ];
 
 fn from_params(values: &BTreeMap<String, Value>, schema: &Schema, level: Level) -> Result<KMeans, LearnError> {
     let params = Params::new(values, PARAMS)?;
-    let missing = || LearnError::param("k", "how many clusters must be said").hint("write `kmeans` with `k: 5`");
+    let missing = || LearnError::param("k", "the number of clusters is required").hint("for example, use `kmeans` with `k: 5`");
     let k = params.whole_if("k")?.ok_or_else(missing)?;
     let kmeans = KMeans {
         k: k as usize,

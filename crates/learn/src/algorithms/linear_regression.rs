@@ -1,5 +1,6 @@
-//! Linear regression: the squared loss ½ (y − f)² with l1 and l2 penalties. Few features are solved
-//! from the Gram matrix in one pass, many by L-BFGS.
+//! The linear regression learner: squared loss ½ (y − f)² with L1 and L2 regularization (elastic net).
+//!
+//! Narrow data is solved from the Gram matrix in one pass, and wide data with L-BFGS.
 
 use std::collections::BTreeMap;
 
@@ -18,15 +19,15 @@ use crate::registry::{Entry, Kind};
 use crate::shard::Schema;
 use rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, TOLERANCE};
 
-/// The line in the registry.
+/// The registry entry.
 pub const ENTRY: Entry = Entry {
     name: "linear_regression",
-    summary: "least squares with l1 and l2 penalties",
+    summary: "least squares regression with optional L1 and L2 regularization (lasso, ridge, elastic net)",
     kind: Kind::Learner,
     same: &["linear", "ols", "linear_reg", "least_squares"],
     answers: &[
-        ("ridge", "with `l2`: an `alpha` of a is `l2: a/n` with n training rows"),
-        ("RidgeRegression", "with `l2`: an `alpha` of a is `l2: a/n` with n training rows"),
+        ("ridge", "with `l2`: `alpha=a` corresponds to `l2: a/n`, where n is the number of training rows"),
+        ("RidgeRegression", "with `l2`: `alpha=a` corresponds to `l2: a/n`, where n is the number of training rows"),
         ("lasso", "with `l1`, which is Lasso's `alpha`"),
         ("elastic_net", "with `l1` and `l2`"),
         ("ElasticNetCV", "with `l1` and `l2`"),
@@ -43,21 +44,21 @@ pub const ENTRY: Entry = Entry {
     check,
 };
 
-/// Slots up to which `auto` takes the Gram matrix.
+/// The maximum number of coefficients for which `solver: auto` uses the Gram matrix.
 const AUTO_GRAM: usize = 512;
-/// Slots up to which a Gram matrix is sent around.
+/// The maximum number of coefficients for which a Gram matrix or Hessian is sent between processes.
 const MAX_GRAM: usize = 2048;
 
 #[rustfmt::skip]
 pub(super) mod rows {
     use crate::parameter::{COUNT, FROM_0, Param, Range::Flag, Unsaid::{Depends, Is}, row};
 
-    pub const L1: Param = row("l1", FROM_0, Is("0"), "weight of Σ |β|; sets coefficients to 0").same(&["l1_regularization", "l1_reg"]);
-    pub const L2: Param = row("l2", FROM_0, Depends("0; with hashed columns or words the mean of their Σ x² a row, by the number of rows"), "weight of Σ β² / 2; shrinks coefficients").same(&["l2_regularization", "l2_reg"]);
-    pub const FIT_INTERCEPT: Param = row("fit_intercept", Flag, Is("true"), "fit an intercept; never penalised").same(&["intercept"]);
-    pub const STANDARDIZATION: Param = row("standardization", Flag, Depends("true, but hashed columns and words as they are"), "the penalties see standardised features; coefficients come back on the original scale").same(&["standardize"]);
-    pub const MAX_ITERATIONS: Param = row("max_iterations", COUNT, Is("1000"), "steps of the optimizer at most").same(&["max_iter", "max_iters", "n_iter", "num_iterations"]);
-    pub const TOLERANCE: Param = row("tolerance", FROM_0, Depends("1e-9; with hashed columns or words 1e-3"), "norm of the gradient, relative to its start, that counts as converged");
+    pub const L1: Param = row("l1", FROM_0, Is("0"), "strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0").same(&["l1_regularization", "l1_reg"]);
+    pub const L2: Param = row("l2", FROM_0, Depends("0; with hashed or text features, their mean squared norm per row divided by the number of rows"), "strength of the L2 penalty Σ β² / 2, which shrinks the coefficients").same(&["l2_regularization", "l2_reg"]);
+    pub const FIT_INTERCEPT: Param = row("fit_intercept", Flag, Is("true"), "whether to fit an intercept; it is never penalized").same(&["intercept"]);
+    pub const STANDARDIZATION: Param = row("standardization", Flag, Depends("true, except for hashed and text features"), "whether to standardize the features before applying the penalties; coefficients are always returned on the original scale").same(&["standardize"]);
+    pub const MAX_ITERATIONS: Param = row("max_iterations", COUNT, Is("1000"), "maximum number of solver iterations").same(&["max_iter", "max_iters", "n_iter", "num_iterations"]);
+    pub const TOLERANCE: Param = row("tolerance", FROM_0, Depends("1e-9; 1e-3 with hashed or text features"), "convergence tolerance for the gradient norm, relative to its initial value");
 }
 
 const PARAMS: &[Param] = &[
@@ -69,35 +70,35 @@ const PARAMS: &[Param] = &[
         "solver",
         Range::Word(&["auto", "gram", "lbfgs"]),
         Unsaid::Is("auto"),
-        "gram: the normal equations, one pass; lbfgs: steps; auto: gram up to 512 coefficients",
+        "optimization algorithm: `gram` solves the normal equations in one pass, `lbfgs` is iterative, and `auto` uses `gram` for up to 512 coefficients",
     ),
     MAX_ITERATIONS,
     TOLERANCE,
 ];
 
-/// Spark's penalties. Its linear regression scales the target by its standard deviation s first (`LinearRegression.scala`).
-const SPARK: &str = "`regParam=r` with `elasticNetParam=a` is `l1: r·a` and `l2: r·(1−a)`, but in a linear regression `l2: r·(1−a)/s`, \
-    with s the target's standard deviation";
+/// The hint for Spark's regularization parameters. Spark's linear regression first scales the target by its standard
+/// deviation s (`LinearRegression.scala`).
+const SPARK: &str = "`regParam=r` with `elasticNetParam=a` corresponds to `l1: r·a` and `l2: r·(1−a)`; for linear regression use `l2: r·(1−a)/s`, where s is the target's standard deviation";
 
-/// Names of other tools that mean something else, with what to write here: of both linear learners.
+/// Hints for other libraries' parameters that have no direct equivalent. Both linear learners use them.
 #[rustfmt::skip]
 pub(super) const FOREIGN: &[(&str, &str)] = &[
-    ("C", "the loss is a mean over rows here: `C=c` is `l2: 1/(c·n)` with n training rows (for an l1 penalty `l1: 1/(c·n)`)"),
-    ("alpha", "a Ridge's `alpha=a` is `l2: a/n` with n training rows; a Lasso's is `l1: a`; an ElasticNet's is `l1: a·l1_ratio`, `l2: a·(1−l1_ratio)`"),
-    ("lambda", "`lambda=r` with mixing `alpha=a` is `l1: r·a` and `l2: r·(1−a)`"),
+    ("C", "Sheaf averages the loss over the rows, so with n training rows `C=c` corresponds to `l2: 1/(c·n)` (or `l1: 1/(c·n)` for an L1 penalty)"),
+    ("alpha", "`alpha=a` corresponds to `l2: a/n` for Ridge (with n training rows), `l1: a` for Lasso, and `l1: a·l1_ratio` with `l2: a·(1−l1_ratio)` for ElasticNet"),
+    ("lambda", "`lambda=r` with the mixing parameter `alpha=a` corresponds to `l1: r·a` and `l2: r·(1−a)`"),
     ("regParam", SPARK),
     ("elasticNetParam", SPARK),
-    ("reg_lambda", "the name here is `l2`, per mean loss: divide by the number of training rows"),
-    ("reg_alpha", "the name here is `l1`, per mean loss: divide by the number of training rows"),
-    ("l1_ratio", "strength `r` with `l1_ratio=a` is `l1: r·a` and `l2: r·(1−a)`"),
-    ("penalty", "set `l1` or `l2` to a number above 0; both 0 is no penalty"),
-    ("tol", "write `tolerance`: here it is the gradient's norm relative to its start"),
-    ("normalize", "write `standardization`: it only concerns the penalties"),
-    ("epochs", "write `max_iterations`: every step reads all rows"),
-    ("n_estimators", "the number of trees is `trees`, of algorithms that grow some"),
-    ("numTrees", "the number of trees is `trees`, of algorithms that grow some"),
-    ("num_boost_round", "the number of trees is `trees`, of algorithms that grow some"),
-    ("seed", "leave it out: this algorithm draws nothing at random"),
+    ("reg_lambda", "use `l2`, and divide the value by the number of training rows, because the loss is averaged"),
+    ("reg_alpha", "use `l1`, and divide the value by the number of training rows, because the loss is averaged"),
+    ("l1_ratio", "a strength of `r` with `l1_ratio=a` corresponds to `l1: r·a` and `l2: r·(1−a)`"),
+    ("penalty", "set `l1` or `l2` to a number above 0; if both are 0, there is no regularization"),
+    ("tol", "use `tolerance`, which bounds the gradient norm relative to its initial value"),
+    ("normalize", "use `standardization`, which affects only the penalties"),
+    ("epochs", "use `max_iterations`; each iteration reads all rows"),
+    ("n_estimators", "linear models have no trees; tree learners call this parameter `trees`"),
+    ("numTrees", "linear models have no trees; tree learners call this parameter `trees`"),
+    ("num_boost_round", "linear models have no trees; tree learners call this parameter `trees`"),
+    ("seed", "remove it: this algorithm uses no randomness"),
 ];
 
 #[derive(Clone, Copy)]
@@ -107,7 +108,7 @@ enum Choice {
     Lbfgs,
 }
 
-/// Least squares with these parameters.
+/// Creates a linear regression learner from its parameters.
 pub fn from_params(params: &BTreeMap<String, Value>, spec: &ProgramSpec, level: Level) -> Result<Glm, LearnError> {
     let params = Params::new(params, PARAMS)?;
     let choices = [("auto", Choice::Auto), ("gram", Choice::Gram), ("lbfgs", Choice::Lbfgs)];
@@ -133,21 +134,22 @@ pub fn from_params(params: &BTreeMap<String, Value>, spec: &ProgramSpec, level: 
     })
 }
 
-/// When to stop, as both linear learners say it.
+/// Parses the stopping criteria of both linear learners.
 pub(super) fn stop(params: &Params<'_>, schema: &Schema) -> Result<Stop, LearnError> {
-    // Where coefficients are many and say little each, predictions no longer change long before the last digits stand.
+    // With many weak sparse features, the predictions stop changing long before the coefficients converge to full
+    // precision.
     let usual = if schema.is_sparse() { 1e-3 } else { 1e-9 };
     let tolerance = params.number_if("tolerance")?.unwrap_or(usual);
     Ok(Stop { max_iterations: params.whole("max_iterations")?, tolerance })
 }
 
-/// The error of a solver that needs a matrix of all slots.
+/// Returns the error for a second-order solver with too many coefficients.
 pub(super) fn too_wide(solver: &str, width: usize) -> LearnError {
-    let message = format!("`{solver}` takes at most {MAX_GRAM} coefficients, the features have {width}");
+    let message = format!("`{solver}` supports at most {MAX_GRAM} coefficients, but the features need {width}");
     LearnError::param("solver", message).hint("use `lbfgs`")
 }
 
-/// Slots up to which second-order steps are possible.
+/// Returns whether there are too many coefficients for a second-order solver.
 pub(super) fn is_too_wide(width: usize) -> bool {
     width > MAX_GRAM
 }

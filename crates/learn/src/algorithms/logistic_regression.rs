@@ -1,5 +1,7 @@
-//! Logistic regression: of two classes ln(1 + e^f) − y f with l1 and l2 penalties, by L-BFGS or by Newton's steps where there
-//! are few features; of many classes by [`Softmax`].
+//! The logistic regression learner, with L1 and L2 regularization.
+//!
+//! Binary classification minimizes ln(1 + e^f) − y f with L-BFGS, or with Newton's method if there are few features.
+//! Multiclass classification uses [`SoftmaxLearner`].
 
 use std::collections::BTreeMap;
 
@@ -19,10 +21,10 @@ use crate::program::{Erased, Program, ProgramSpec};
 use crate::registry::{Entry, Kind};
 use crate::shard::Schema;
 
-/// The line in the registry.
+/// The registry entry.
 pub const ENTRY: Entry = Entry {
     name: "logistic_regression",
-    summary: "two or many classes by a linear model with l1 and l2 penalties",
+    summary: "linear model for binary or multiclass classification, with optional L1 and L2 regularization",
     kind: Kind::Learner,
     same: &["logreg", "logistic", "logistic_reg", "logit"],
     answers: &[("LogisticRegressionCV", "and `tune: {folds: 5, space: {train.l2: {log: [1e-6, 1], steps: 10}}}`")],
@@ -38,22 +40,24 @@ pub const ENTRY: Entry = Entry {
     check,
 };
 
-/// Slots up to which `auto` takes Newton's steps from the start: a Hessian costs width / 4 gradients, and saves as many.
+/// The maximum number of coefficients for which `solver: auto` starts with Newton's method. A Hessian costs as much as
+/// width / 4 gradients, and saves about as many.
 const AUTO_NEWTON: usize = 64;
-/// The same with an l1 penalty, where first-order steps are slow; without one Newton's steps take over there after `PATIENCE`.
+/// The same limit with an L1 penalty, for which first-order methods are slow. Without one, Newton's method takes over
+/// up to this width after `LBFGS_ITERATIONS_BEFORE_NEWTON`.
 const AUTO_NEWTON_LATER: usize = 512;
-/// Steps of L-BFGS that are enough unless columns depend on each other or the optimum is far out.
+/// This many L-BFGS iterations suffice unless the features are collinear or the optimal coefficients are very large.
 const PATIENCE: u32 = 100;
 
-/// Weights of classes, as every learner of classes takes them.
+/// The `class_weight` parameter, which all classifiers share.
 pub(super) const CLASS_WEIGHT: Param = row(
     "class_weight",
     Range::Other(
-        "none, balanced or a map of class to a number above 0",
+        "none, balanced or a map from class to a number above 0",
         r#"{"oneOf": [{"enum": ["none", "balanced"]}, {"type": "object", "additionalProperties": {"type": "number", "exclusiveMinimum": 0}}]}"#,
     ),
     Unsaid::Is("none"),
-    "multiplies the weights of a class's rows; balanced: all classes count the same",
+    "weight multiplier for the rows of each class; `balanced` gives all classes the same total weight",
 )
 .same(&["class_weights"]);
 
@@ -63,12 +67,12 @@ const PARAMS: &[Param] = &[
     FIT_INTERCEPT,
     STANDARDIZATION,
     CLASS_WEIGHT,
-    row("task", Range::Word(&["binary", "multiclass"]), Unsaid::Is("binary"), "how many classes there are: two, or any number"),
+    row("task", Range::Word(&["binary", "multiclass"]), Unsaid::Is("binary"), "binary classification, or multiclass (multinomial) classification with any number of classes"),
     row(
         "solver",
         Range::Word(&["auto", "newton", "lbfgs"]),
         Unsaid::Is("auto"),
-        "newton: few exact steps; lbfgs: many cheap ones; auto: newton up to 64 coefficients (512 with l1), and up to 512 where 100 steps of lbfgs were not enough",
+        "optimization algorithm: `newton` takes few expensive iterations, `lbfgs` many cheap ones; `auto` uses `newton` for up to 64 coefficients (512 with `l1`), and for up to 512 if `lbfgs` has not converged after 100 iterations",
     ),
     MAX_ITERATIONS,
     TOLERANCE,
@@ -81,7 +85,7 @@ enum Choice {
     Lbfgs,
 }
 
-/// A logistic regression with these parameters.
+/// Creates a binary logistic regression learner from its parameters.
 pub fn from_params(params: &BTreeMap<String, Value>, spec: &ProgramSpec, level: Level) -> Result<Glm, LearnError> {
     let params = Params::new(params, PARAMS)?;
     let choices = [("auto", Choice::Auto), ("newton", Choice::Newton), ("lbfgs", Choice::Lbfgs)];
@@ -114,11 +118,11 @@ fn task(params: &Params<'_>) -> Result<Task, LearnError> {
     params.choice("task", &[("binary", Task::Binary), ("multiclass", Task::Multiclass)])
 }
 
-/// A regression of many classes with these parameters.
+/// Creates a multinomial logistic regression learner from its parameters.
 fn of_many(params: &BTreeMap<String, Value>, schema: &Schema, level: Level) -> Result<Softmax, LearnError> {
     let params = Params::new(params, PARAMS)?;
     if params.get("solver").and_then(Value::as_str) == Some("newton") {
-        return Err(LearnError::param("solver", "`newton` is for two classes").hint("leave it out"));
+        return Err(LearnError::param("solver", "`newton` supports only binary classification").hint("remove this parameter"));
     }
     let class_weight = class_weight(&params, &schema.classes)?;
     Ok(Softmax {
@@ -133,7 +137,8 @@ fn of_many(params: &BTreeMap<String, Value>, schema: &Schema, level: Level) -> R
     })
 }
 
-/// Classes go by their names, or two by `0` and `1`; a class that is not named has the weight 1.
+/// Parses `class_weight`. Classes are identified by name, or by `0` and `1` if there are two. A class that is not
+/// listed has a weight of 1.
 pub(super) fn class_weight(params: &Params<'_>, classes: &[String]) -> Result<ClassWeight, LearnError> {
     let expected = CLASS_WEIGHT.range.expected();
     let map = match params.get("class_weight") {
@@ -151,11 +156,11 @@ pub(super) fn class_weight(params: &Params<'_>, classes: &[String]) -> Result<Cl
         let named = classes.iter().position(|c| c == class).or_else(of_two);
         match named {
             Some(i) => factors[i] = number,
-            // Without a schema the classes are not known yet: names are checked when it is.
+            // Without a schema the classes are not known yet. The names are checked again once they are.
             _ if classes.is_empty() => {}
             _ => {
                 let hint = format!("the classes are `{}`", classes.join("` and `"));
-                return Err(LearnError::param("class_weight", format!("no class `{class}`")).hint(hint));
+                return Err(LearnError::param("class_weight", format!("unknown class `{class}`")).hint(hint));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! A multilayer perceptron: numbers, two or many classes by layers of a neural network.
+//! The multilayer perceptron (MLP) learner: a feedforward neural network for regression and classification.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
@@ -20,10 +20,10 @@ use crate::registry::{Entry, Kind};
 use crate::shard::Schema;
 use crate::trees::params::{early_stopping, seed};
 
-/// The line in the registry.
+/// The registry entry.
 pub const ENTRY: Entry = Entry {
     name: "mlp",
-    summary: "a neural network of dense layers, for numbers and classes",
+    summary: "multilayer perceptron: a fully connected neural network for regression and classification",
     kind: Kind::Learner,
     same: &["multilayer_perceptron", "neural_network", "dnn"],
     answers: &[
@@ -44,31 +44,31 @@ pub const ENTRY: Entry = Entry {
     check,
 };
 
-/// Most hidden layers, and most outputs of one.
+/// The maximum number of hidden layers. `MAX_LAYER_UNITS` limits the size of each.
 const MOST_LAYERS: usize = 20;
 const MOST_OUTPUTS: u64 = 16_384;
 
 const HIDDEN: Range = Range::Other(
-    "a list of up to 20 whole numbers from 1 to 16384",
+    "a list of up to 20 integers from 1 to 16384",
     r#"{"oneOf": [{"type": "integer", "minimum": 1, "maximum": 16384}, {"type": "array", "maxItems": 20, "items": {"type": "integer", "minimum": 1, "maximum": 16384}}]}"#,
 );
 
 #[rustfmt::skip]
 const PARAMS: &[Param] = &[
-    row("task", Range::Word(&["regression", "binary", "multiclass"]), Unsaid::Needed, "what is learnt: squared errors of numbers, or the log loss of two or many classes"),
-    row("hidden", HIDDEN, Unsaid::Is("[128]"), "outputs of each hidden layer").same(&["hidden_layer_sizes", "hidden_layers"]),
-    row("activation", Range::Word(&["relu", "gelu", "tanh"]), Unsaid::Is("relu"), "what stands behind each hidden layer"),
-    row("dropout", Range::Number(Included(0.0), Excluded(1.0)), Unsaid::Is("0"), "share of the outputs of hidden layers that a step leaves out").same(&["dropout_rate"]),
-    row("embedding", Range::Whole(1, 1_000), Unsaid::Depends("half its categories, at most 50"), "numbers that a category of a column of text or codes becomes").same(&["embedding_size", "embedding_dim"]),
-    row("epochs", COUNT, Unsaid::Is("30"), "how often every training row is met").same(&["num_epochs", "max_iter", "max_epochs"]),
-    row("batch_size", Range::Whole(1, 1 << 20), Unsaid::Depends("a 256th of the training rows, a power of two from 32 to 4096; with many `replicas`, up to 256 for each"), "rows of a step; above 256 about so many").same(&["mini_batch_size"]),
-    row("learning_rate", ABOVE_0, Unsaid::Is("0.001"), "length of a step").same(&["lr", "learning_rate_init", "step_size"]),
-    row("optimizer", Range::Word(&["adam", "adamw", "sgd"]), Unsaid::Is("adam"), "how parameters follow their gradients").same(&["solver"]),
-    row("momentum", Range::Number(Included(0.0), Excluded(1.0)), Unsaid::Is("0.9"), "sgd: share of the last step that is repeated"),
-    row("weight_decay", FROM_0, Unsaid::Is("0"), "draws weights towards 0: of adamw apart from the gradient, else added to it; biases are free"),
-    row("schedule", Range::Word(&["constant", "linear", "cosine"]), Unsaid::Is("constant"), "how the learning rate falls to 0 until the last epoch").same(&["lr_schedule"]),
-    row("warmup", FROM_0, Unsaid::Is("0"), "epochs in which the learning rate rises from 0").same(&["warmup_epochs"]),
-    row("early_stopping", STOPPING, Unsaid::Is("false"), "stop when the validation loss has not fallen for so many epochs; the best parameters stay"),
+    row("task", Range::Word(&["regression", "binary", "multiclass"]), Unsaid::Needed, "the type of prediction task: regression minimizes the squared error, and classification the log loss"),
+    row("hidden", HIDDEN, Unsaid::Is("[128]"), "number of units in each hidden layer").same(&["hidden_layer_sizes", "hidden_layers"]),
+    row("activation", Range::Word(&["relu", "gelu", "tanh"]), Unsaid::Is("relu"), "activation function of the hidden layers"),
+    row("dropout", Range::Number(Included(0.0), Excluded(1.0)), Unsaid::Is("0"), "dropout rate of the hidden layers").same(&["dropout_rate"]),
+    row("embedding", Range::Whole(1, 1_000), Unsaid::Depends("half the number of categories, at most 50"), "embedding dimension for categorical features").same(&["embedding_size", "embedding_dim"]),
+    row("epochs", COUNT, Unsaid::Is("30"), "number of passes over the training rows").same(&["num_epochs", "max_iter", "max_epochs"]),
+    row("batch_size", Range::Whole(1, 1 << 20), Unsaid::Depends("1/256 of the training rows, rounded up to a power of two from 32 to 4096; with many `replicas`, up to 256 per replica"), "number of rows per mini-batch; sizes above 256 are approximate").same(&["mini_batch_size"]),
+    row("learning_rate", ABOVE_0, Unsaid::Is("0.001"), "step size of the optimizer").same(&["lr", "learning_rate_init", "step_size"]),
+    row("optimizer", Range::Word(&["adam", "adamw", "sgd"]), Unsaid::Is("adam"), "optimization algorithm: Adam, AdamW, or stochastic gradient descent with momentum").same(&["solver"]),
+    row("momentum", Range::Number(Included(0.0), Excluded(1.0)), Unsaid::Is("0.9"), "momentum factor (`sgd` only)"),
+    row("weight_decay", FROM_0, Unsaid::Is("0"), "L2 regularization of the weights, but not the biases; `adamw` decouples it from the gradient"),
+    row("schedule", Range::Word(&["constant", "linear", "cosine"]), Unsaid::Is("constant"), "learning rate schedule; `linear` and `cosine` decay to 0 at the end of the last epoch").same(&["lr_schedule"]),
+    row("warmup", FROM_0, Unsaid::Is("0"), "number of epochs over which the learning rate increases linearly from 0").same(&["warmup_epochs"]),
+    row("early_stopping", STOPPING, Unsaid::Is("false"), "stop when the validation loss has not improved for this many epochs, and keep the weights of the best epoch"),
     row("local_steps", COUNT, Unsaid::Is("1"), "1 trains synchronously; above 1, each of the `replicas` takes up to this many steps before they are combined, which needs fewer network round trips"),
     row("replicas", Range::Whole(1, 4_096), Unsaid::Is("16"), "with `local_steps` above 1: the number of model copies that train in parallel and share each batch; at most one per shard"),
     CLASS_WEIGHT,
@@ -76,34 +76,34 @@ const PARAMS: &[Param] = &[
 ];
 
 const FOREIGN: &[(&str, &str)] = &[
-    ("alpha", "write `weight_decay`: scikit-learn's alpha divided by the rows of a batch"),
+    ("alpha", "use `weight_decay`, which is scikit-learn's `alpha` divided by the batch size"),
     (
         "layers",
-        "write `hidden`: without the first size, which is that of the features, and the last, which is that of the classes",
+        "use `hidden`, without the sizes of the input layer and the output layer",
     ),
-    ("block_size", "leave it out; `batch_size` says how many rows a step has"),
-    ("nesterovs_momentum", "leave it out"),
-    ("beta_1", "leave it out: it is 0.9"),
-    ("beta_2", "leave it out: it is 0.999"),
-    ("epsilon", "leave it out: it is 1e-8"),
-    ("n_iter_no_change", "write `early_stopping: {rounds: 10}`"),
-    ("early_stopping_rounds", "write `early_stopping: {rounds: 10}`"),
-    ("patience", "write `early_stopping: {rounds: 10}`"),
-    ("tol", "leave it out: `early_stopping` ends a fit"),
-    ("shuffle", "leave it out: rows are always met in an order of their own"),
-    ("standardization", "leave it out: numbers are always standardised"),
-    ("l2", "write `weight_decay`"),
+    ("block_size", "remove it; use `batch_size` to set the number of rows per step"),
+    ("nesterovs_momentum", "remove it: Nesterov momentum is not supported"),
+    ("beta_1", "remove it: it is fixed at 0.9"),
+    ("beta_2", "remove it: it is fixed at 0.999"),
+    ("epsilon", "remove it: it is fixed at 1e-8"),
+    ("n_iter_no_change", "use `early_stopping: {rounds: 10}`"),
+    ("early_stopping_rounds", "use `early_stopping: {rounds: 10}`"),
+    ("patience", "use `early_stopping: {rounds: 10}`"),
+    ("tol", "remove it; use `early_stopping` to end training early"),
+    ("shuffle", "remove it: rows are always shuffled"),
+    ("standardization", "remove it: numeric features are always standardized"),
+    ("l2", "use `weight_decay`"),
 ];
 
 fn task(params: &Params<'_>) -> Result<Task, LearnError> {
     if params.get("task").is_none() {
-        let error = LearnError::param("task", "say regression, binary or multiclass");
-        return Err(error.hint("it is never guessed"));
+        let error = LearnError::param("task", "this parameter is required");
+        return Err(error.hint("set it to `regression`, `binary` or `multiclass`"));
     }
     params.choice("task", &[("regression", Task::Regression), ("binary", Task::Binary), ("multiclass", Task::Multiclass)])
 }
 
-/// A list of sizes, or one alone.
+/// Parses `hidden`, which is a list of layer sizes or a single size.
 fn hidden(params: &Params<'_>) -> Result<Vec<u32>, LearnError> {
     let size = |value: &Value| value.as_u64().filter(|size| (1..=MOST_OUTPUTS).contains(size)).map(|size| size as u32);
     let Some(value) = params.get("hidden") else { return Ok(vec![128]) };
@@ -121,7 +121,7 @@ fn from_params(values: &BTreeMap<String, Value>, schema: &Schema, level: Level) 
     let class_weight = match (task, params.get("class_weight")) {
         (Task::Regression, None | Some(Value::Null)) => ClassWeight::None,
         (Task::Regression, Some(value)) => {
-            return Err(wrong("class_weight", value, "for a regression").hint("only classes have weights"));
+            return Err(wrong("class_weight", value, "supported for regression").hint("class weights apply only to `binary` and `multiclass`"));
         }
         _ => class_weight(&params, &schema.classes)?,
     };
@@ -182,11 +182,11 @@ mod tests {
         check(json!({"task": "binary", "hidden": [64, 32], "class_weight": "balanced"}), "fine");
         check(json!({"task": "binary", "hidden": 64}), "fine");
         check(json!({"task": "binary", "hidden": []}), "fine");
-        check(json!({}), "say regression, binary or multiclass");
-        check(json!({"task": "binary", "hidden": [0]}), "whole numbers from 1 to 16384");
+        check(json!({}), "set it to `regression`, `binary` or `multiclass`");
+        check(json!({"task": "binary", "hidden": [0]}), "integers from 1 to 16384");
         check(json!({"task": "binary", "dropout": 1}), "dropout");
         check(json!({"task": "binary", "local_steps": 20, "replicas": 0}), "from 1 to 4096");
-        check(json!({"task": "regression", "class_weight": "balanced"}), "only classes have weights");
-        check(json!({"task": "binary", "hidden": [16000, 16000]}), "at most 4000000 are possible");
+        check(json!({"task": "regression", "class_weight": "balanced"}), "class weights apply only to");
+        check(json!({"task": "binary", "hidden": [16000, 16000]}), "the limit is 4000000");
     }
 }

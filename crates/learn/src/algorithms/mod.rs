@@ -1,4 +1,4 @@
-//! Learners: a file each, a line each in the registry. What linear ones share stands in [`glm`].
+//! Learners. Each has one file here and one line in the registry. The linear learners share the code in [`glm`].
 
 mod curvature;
 pub mod decision_tree;

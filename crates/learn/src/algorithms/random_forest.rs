@@ -1,4 +1,5 @@
-//! Random forests (L. Breiman, 2001): rows drawn with replacement, features drawn at every node.
+//! The random forest learner (L. Breiman, 2001). Each tree is grown on a bootstrap sample, with features sampled at
+//! every node.
 
 use super::forests::{Forest, Line, MANY, build, entry, from_params};
 use super::gradient_boosting::{CLASSES, NUMBERS};
@@ -6,10 +7,10 @@ use crate::kernels::Level;
 use crate::registry::Entry;
 use crate::shard::Schema;
 
-/// The line in the registry.
+/// The registry entry.
 pub const ENTRY: Entry = entry(Line {
     name: "random_forest",
-    summary: "the mean of trees on rows drawn with replacement and features drawn at every node",
+    summary: "an ensemble of decision trees, each grown on a bootstrap sample with random feature subsets",
     same: &["rf", "drf"],
     answers: &[("RandomForestClassifier", CLASSES), ("RandomForestRegressor", NUMBERS)],
     params: MANY,

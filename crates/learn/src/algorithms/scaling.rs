@@ -1,5 +1,7 @@
-//! From the survey of the training rows to the space in which a linear model is fitted: every slot
-//! centred (where there is an intercept) and scaled, penalties carried over, and the way back.
+//! Feature standardization for linear models.
+//!
+//! The dataset statistics determine the space in which a model is fitted: every feature is scaled, and centered if
+//! there is an intercept. This module also converts the penalties into that space, and the coefficients back out of it.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,64 +10,66 @@ use crate::kernels::{Moments, SparseSums, Survey};
 use crate::model::affine;
 use crate::shard::{FeatureKind, Schema};
 
-/// t_j = (x_j − centre_j) · factor_j of the stored value x_j; what the optimizer sees.
+/// The transform from a stored value x_j to the optimizer's feature t_j = (x_j − centre_j) · factor_j.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Scaling {
-    /// Subtracted first, one per slot.
+    /// The value subtracted from each feature.
     pub centre: Vec<f64>,
-    /// Multiplied then; 0 for a column that says nothing.
+    /// The factor applied after centering; 0 for an uninformative feature.
     pub factor: Vec<f64>,
-    /// A coefficient of t_j times this is what the penalty sees.
+    /// The penalty factor: the penalty applies to the coefficient of t_j multiplied by this.
     pub penalised: Vec<f64>,
-    /// Sum of the weights, class weights included.
+    /// The sum of the row weights, including class weights.
     pub weight: f64,
-    /// Multiplies the weights of the classes, where there are classes.
+    /// The weight multipliers of the two classes, if class weights are set.
     pub class_weight: Option<[f64; 2]>,
-    /// Sums of the weights of the classes, class weights included; of all rows without classes.
+    /// The total weight of each class, including class weights. For regression, the total weight of all rows.
     pub class_totals: Vec<f64>,
     /// Weighted mean of target − offset.
     pub target_mean: f64,
-    /// Slots that hold one value only.
+    /// Whether each feature is constant.
     pub constant: Vec<bool>,
-    /// Weight of the l2 penalty.
+    /// The strength of the L2 penalty.
     pub l2: f64,
-    /// Weighted mean of every slot as it is stored.
+    /// The weighted mean of each feature's stored values.
     pub mean: Vec<f64>,
 }
 
-/// How the classes are weighted.
+/// The class weighting scheme.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ClassWeight {
-    /// As their rows are.
+    /// The row weights are used unchanged.
     None,
-    /// Each class counts the same: total / (2 · total of the class).
+    /// All classes get the same total weight: the multiplier is total / (number of classes · total of the class).
     Balanced,
-    /// By these factors, in the order of the classes.
+    /// Explicit multipliers, in class order.
     Given(Vec<f64>),
 }
 
-/// Which choices of a linear model the scaling depends on.
+/// The options of a linear model that affect the scaling.
 #[derive(Debug, Clone, Copy)]
 pub struct Choices<'a> {
-    /// Is there an intercept?
+    /// Whether to fit an intercept.
     pub fit_intercept: bool,
-    /// Does the penalty see standardised slots? Where nobody says so, it does but for sparse columns: to standardise them would make
-    /// most of what is rare.
+    /// Whether the penalties apply to standardized features. By default, sparse features are exempt, because
+    /// standardizing them would inflate the rare ones.
     pub standardization: Option<bool>,
-    /// Weights of the classes.
+    /// The class weights.
     pub class_weight: &'a ClassWeight,
-    /// Weight of the l2 penalty; where nobody says so, [`usual_l2`].
+    /// The strength of the L2 penalty; the default is [`default_l2`].
     pub l2: Option<f64>,
 }
 
-/// The penalty that nobody chose: none, or with sparse columns the mean of ‖x‖² over their slots, a row, divided by the number
-/// of rows. It is what SVMlight takes (`svm_learn`, `-c`: "default [avg. x*x]^-1", Joachims 1999), and does not depend on how many
-/// columns are hashed or how words are weighted.
+/// Returns the default L2 penalty: 0 for dense data, otherwise the mean of ‖x‖² over the sparse features of a row,
+/// divided by the number of rows.
+///
+/// This is the default of SVMlight (`svm_learn`, `-c`: "default [avg. x*x]^-1", Joachims 1999). It adapts to the number
+/// of hashed columns and to the term weighting.
 fn usual_l2(survey: &Survey, squares: &[f64], weight: f64) -> f64 {
     squares.iter().sum::<f64>() / weight / survey.rows as f64
 }
 
-/// What a survey says of a slot.
+/// The statistics of one feature index.
 struct Slot {
     mean: f64,
     variance: f64,
@@ -73,10 +77,10 @@ struct Slot {
     sparse: bool,
 }
 
-/// A sparse slot whose variance is below this share of its mean square holds one value only.
+/// A sparse feature is treated as constant if its variance is at most this fraction of its mean square.
 const ROUNDING: f64 = 1e-12;
 
-/// Every slot in the order of the schema.
+/// Returns the statistics of every feature index, in schema order.
 fn slots(schema: &Schema, survey: &Survey, all: &Moments, sums: &SparseSums) -> Vec<Slot> {
     let (mut dense, mut sparse) = (0..survey.low.len(), 0..sums.linear.len());
     let of_dense = |j: usize| Slot {
@@ -103,7 +107,7 @@ fn slots(schema: &Schema, survey: &Survey, all: &Moments, sums: &SparseSums) -> 
     out
 }
 
-/// Which slots take a shift in the kernels: those of numeric columns.
+/// Returns, for each feature index, whether it belongs to a numeric column. The kernels shift only those.
 pub fn numeric_slots(schema: &Schema) -> Vec<bool> {
     let mut numeric = Vec::with_capacity(schema.width());
     for feature in &schema.features {
@@ -112,7 +116,7 @@ pub fn numeric_slots(schema: &Schema) -> Vec<bool> {
     numeric
 }
 
-/// Everything a survey may show that cannot be learnt from.
+/// Checks the dataset statistics for invalid features, targets, weights and offsets, and for a single class.
 pub fn check(schema: &Schema, survey: &Survey) -> Result<(), LearnError> {
     let data = |message: String| Err(LearnError::Data(message));
     let of = survey.rows;
@@ -120,8 +124,7 @@ pub fn check(schema: &Schema, survey: &Survey) -> Result<(), LearnError> {
         if bad > 0 {
             let name = &feature.name;
             return data(format!(
-                "feature `{name}` has {bad} missing or infinite values in {of} training rows: add an impute step for missing ones; \
-                 infinite ones mostly come from a division by zero, so write NULLIF in the `sql` step or in `prepare`"
+                "feature `{name}` has {bad} missing or infinite values in {of} training rows: add an impute step for missing values; infinite values usually come from division by zero, which NULLIF in the `sql` step or in `prepare` avoids"
             ));
         }
     }
@@ -129,7 +132,7 @@ pub fn check(schema: &Schema, survey: &Survey) -> Result<(), LearnError> {
         (survey.bad_targets, "rows have no finite target", "filter them in `prepare`"),
         (survey.bad_weights, "rows have a missing, infinite or negative weight", "correct them in `prepare`"),
         (survey.bad_offsets, "rows have no finite offset", "correct them in `prepare`"),
-        (survey.odd_targets, "rows have a target other than 0 and 1", "use a regression, or say `columns.positive`"),
+        (survey.odd_targets, "rows have a target other than 0 and 1", "use regression, or set `columns.positive`"),
     ];
     match counts.into_iter().find(|(count, _, _)| *count > 0) {
         Some((count, what, remedy)) => data(format!("{count} of {of} training {what}: {remedy}")),
@@ -142,13 +145,14 @@ fn single_class(schema: &Schema, survey: &Survey) -> Result<(), LearnError> {
     let Some(empty) = survey.classes.iter().position(|c| c.weight == 0.0) else { return Ok(()) };
     let only = schema.classes.get(1 - empty).map_or_else(|| (1 - empty).to_string(), Clone::clone);
     Err(LearnError::Data(format!(
-        "all {} training rows of positive weight have the target `{only}`: a classifier needs both classes",
+        "all {} training rows with a positive weight have the target `{only}`: a classifier needs both classes",
         survey.rows
     )))
 }
 
 impl Scaling {
-    /// From a survey that passed [`check`]; an error if the variance of a column overflows.
+    /// Creates the scaling from statistics that passed [`check_training_data`]. Fails if the variance of a column
+    /// overflows.
     pub fn new(schema: &Schema, survey: &Survey, choices: Choices<'_>) -> Result<Self, LearnError> {
         let class_weight = class_factors(survey, choices.class_weight);
         let totals = weighted(survey, class_weight);
@@ -163,7 +167,7 @@ impl Scaling {
         let curvature = totals.iter().map(|m| m.weight / all.weight).product::<f64>();
         let slots = slots(schema, survey, &all, &sums);
         if slots.len() != width {
-            return Err(LearnError::Data("a survey is of another schema than the fit".into()));
+            return Err(LearnError::Data("the dataset statistics do not match the training schema".into()));
         }
         let mut out = Self {
             centre: Vec::with_capacity(width),
@@ -180,7 +184,7 @@ impl Scaling {
         for (j, slot) in slots.iter().enumerate() {
             let standardised = choices.standardization.unwrap_or(!slot.sparse);
             let centre = if choices.fit_intercept { slot.mean } else { shift[j] };
-            // Without intercept and standardization a constant column is a column like others.
+            // Without an intercept and without standardization, a constant column is an ordinary feature.
             let plain = !choices.fit_intercept && !standardised;
             let distance = slot.mean - shift[j];
             let square = if plain { slot.variance + distance * distance } else { slot.variance };
@@ -188,8 +192,8 @@ impl Scaling {
             if usable && !square.is_finite() {
                 return Err(too_large(schema, j));
             }
-            // Without standardization the penalty differs from slot to slot: t_j is scaled so that loss and
-            // penalty together curve alike in every slot, or first-order steps crawl.
+            // Without standardization, the effective penalty differs between features. Scale t_j so that the loss plus
+            // the penalty has similar curvature in every feature; otherwise first-order methods converge slowly.
             let own = if standardised { 0.0 } else { out.l2 / (curvature * scale[j] * scale[j]) };
             let square = square + own;
             let factor = if usable { inverse(square.sqrt()) } else { 0.0 };
@@ -204,7 +208,7 @@ impl Scaling {
         Ok(out)
     }
 
-    /// Intercept and coefficients on the scale of the schema, from those of t.
+    /// Converts the intercept and coefficients from the optimizer's space to the scale of the schema.
     pub fn to_schema(&self, schema: &Schema, intercept: f64, coefficients: &[f64]) -> (f64, Vec<f64>) {
         let (shift, scale) = affine(schema);
         let mut start = intercept;
@@ -239,7 +243,7 @@ fn class_factors(survey: &Survey, choice: &ClassWeight) -> Option<[f64; 2]> {
     }
 }
 
-/// Sums of sparse slots over all classes, with their factors in the weights.
+/// Returns the sums of the sparse features over all classes, with class weights applied.
 fn weighted_sums(survey: &Survey, factors: Option<[f64; 2]>) -> SparseSums {
     let factors = factors.filter(|_| survey.sparse.len() > 1).unwrap_or([1.0, 1.0]);
     let times = |values: &[f64], factor: f64| values.iter().map(|x| x * factor).collect();
@@ -252,7 +256,7 @@ fn weighted_sums(survey: &Survey, factors: Option<[f64; 2]>) -> SparseSums {
     total.unwrap_or_default()
 }
 
-/// Moments of each class with its factor in the weights.
+/// Returns the moments of each class, with class weights applied.
 fn weighted(survey: &Survey, factors: Option<[f64; 2]>) -> Vec<Moments> {
     let mut classes = survey.classes.clone();
     for (moments, factor) in classes.iter_mut().zip(factors.unwrap_or([1.0, 1.0])) {

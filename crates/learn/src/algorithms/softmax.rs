@@ -1,6 +1,9 @@
-//! Logistic regression of many classes: a linear function for each, −ln(e^f_y / Σ e^f) with l1 and l2 penalties, by L-BFGS. The survey and
-//! the scaling are those of two classes, but that features are standardised as they are, whatever classes weigh. Where there are many rows, a part of
-//! them leads to the neighbourhood of the optimum first, and says there how the function bends.
+//! Multinomial (softmax) logistic regression with L1 and L2 regularization, fitted with L-BFGS.
+//!
+//! Each class has a linear function f, and the loss is −ln(e^f_y / Σ e^f). The statistics pass and the scaling are the
+//! same as in the binary case, except that standardization ignores class weights. On large datasets, a warm-up phase on
+//! a sample of the rows first gets close to the optimum. The Hessian estimated there preconditions the remaining
+//! iterations.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,83 +21,87 @@ use crate::program::elementwise::ElementwisePartial;
 use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::shard::{EncodedShard, Schema, Segment};
 
-/// Relative gradient above which a stalled fit is not called converged.
+/// A stalled fit counts as converged if its relative gradient norm is at most this.
 const STALLED_CONVERGED: f64 = 1e-6;
 
-/// Of so many blocks of rows the first steps see one, down to such a relative gradient, in so many steps at most.
+/// The warm-up phase reads one in this many blocks of rows, until it meets `WARMUP_STOP`.
 const ONE_OF: usize = 16;
 const NEAR: Stop = Stop { max_iterations: 30, tolerance: 1e-2 };
-/// Rows of that part for each coordinate, and of each class, without which all steps see all rows.
+/// The warm-up phase is skipped unless its sample has this many rows per coordinate and per class.
 const ROWS_EACH: f64 = 50.0;
-/// Coordinates whose curvature is worth its cost.
+/// The maximum number of coordinates for which computing the Hessian pays off.
 const MOST_BENT: usize = 512;
 
-/// Intercept of a class without training rows: its probability is 0 but for 300 digits.
+/// The intercept of a class without training rows, which gives it a probability of about 1e-304.
 const NEVER: f64 = -700.0;
 
-/// A model of many classes to be fitted.
+/// The learner for multinomial logistic regression.
 #[derive(Debug, Clone)]
 pub struct Softmax {
-    /// Weight of Σ |β|.
+    /// The strength of the L1 penalty, Σ |β|.
     pub l1: f64,
-    /// Weight of Σ β² / 2.
+    /// The strength of the L2 penalty, Σ β² / 2.
     pub l2: Option<f64>,
-    /// Are there intercepts?
+    /// Whether to fit intercepts.
     pub fit_intercept: bool,
-    /// Does the penalty see standardised features?
+    /// Whether the penalties apply to standardized features.
     pub standardization: Option<bool>,
-    /// Weights of the classes.
+    /// The class weights.
     pub class_weight: ClassWeight,
-    /// When to stop.
+    /// The stopping criteria.
     pub stop: Stop,
-    /// Instruction set.
+    /// The SIMD instruction set.
     pub level: Level,
-    /// Of the shards.
+    /// The schema of the shards.
     pub schema: Schema,
 }
 
-/// Where a fit stands.
+/// The coordinator's training state.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct State {
     begun: Option<Begun>,
     status: Status,
 }
 
+/// The training state after the statistics pass.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Begun {
     scaling: Scaling,
-    /// Multiplies the weights of the classes' rows.
+    /// The weight multiplier of each class.
     factors: Vec<f64>,
-    /// Weights of the classes then, and their sum.
+    /// The total weight of each class, including class weights.
     totals: Vec<f64>,
-    /// Of so many blocks of rows steps see one.
+    /// The sampling stride: a step reads one in this many blocks of rows.
     one_of: usize,
-    /// Whether the next step asks for the curvature.
+    /// Whether the next step computes the Hessian.
     is_bent: bool,
     optimizer: Lbfgs,
 }
 
-/// What a step asks of every shard.
+/// The input of one step.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Message {
-    /// A first look.
+    /// The statistics pass.
     Survey,
-    /// Loss and gradient at a function for each class, whose rows weigh so much more, over one of so many blocks of rows.
+    /// Computes the loss and gradient, given the linear function of each class, the class weights and the sampling
+    /// stride.
     Gradient(Vec<Point>, Vec<f64>, usize),
-    /// The Hessian there, over a part of the rows, in slots less the first numbers times the second ones.
+    /// Computes the Hessian on a sample of the rows, given the linear functions, the class weights, and the centers and
+    /// factors of the features.
     Curvature(Vec<Point>, Vec<f64>, [Vec<f64>; 2]),
 }
 
-/// What a shard answers.
+/// The partial result of one step.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Partial {
-    /// To a first look; the weights of the classes, and rows of none.
+    /// The dataset statistics, the total weight of each class, and the number of rows whose target is not a valid
+    /// class.
     Survey(Box<Survey>, Vec<f64>, u64),
-    /// Σ w and Σ w·loss, Σ r of each class, Σ r·x class after class.
+    /// Σ w and Σ w·loss, the sum of the residuals r of each class, and Σ r·x ordered by class.
     Gradient([f64; 2], Vec<f64>, Vec<f64>),
     /// Σ w, and the Hessian of each pair of classes.
     Curvature(f64, Vec<f64>),
-    /// The shard cannot be read as the schema says.
+    /// The shard does not match the schema.
     Fault(String),
 }
 
@@ -118,7 +125,7 @@ impl Merge for Partial {
                 *weight += w;
                 add(sums, s);
             }
-            _ => *self = Partial::Fault("partials of two different steps met".into()),
+            _ => *self = Partial::Fault("cannot merge partial results from different steps".into()),
         }
     }
 }
@@ -128,12 +135,12 @@ impl Softmax {
         self.schema.classes.len()
     }
 
-    /// Coordinates of a class: its intercept, if there is one, and a slot each.
+    /// Returns the number of coordinates of one class: one per feature index, plus the intercept if there is one.
     fn side(&self) -> usize {
         self.schema.width() + usize::from(self.fit_intercept)
     }
 
-    /// A value for each coordinate of all classes: 0 for intercepts.
+    /// Maps the penalty factor of every coordinate of all classes through `each`. Intercepts get 0.
     fn coordinates(&self, each: impl Fn(f64) -> f64, scaling: &Scaling) -> Vec<f64> {
         let slots = scaling.penalised.iter().map(|f| each(*f));
         let one: Vec<f64> = self.fit_intercept.then_some(0.0).into_iter().chain(slots).collect();
@@ -146,7 +153,7 @@ impl Softmax {
         l1_norm(at, &l1) + half_squares(at, &l2)
     }
 
-    /// Intercept and coefficients of a class's coordinates.
+    /// Splits the coordinates of one class into its intercept and coefficients.
     fn split<'p>(&self, own: &'p [f64]) -> (f64, &'p [f64]) {
         if self.fit_intercept { (own[0], &own[1..]) } else { (0.0, own) }
     }
@@ -155,7 +162,7 @@ impl Softmax {
         let range = shard.range(Segment::Train);
         let design = Design::new(&self.schema, shard, range.clone())?;
         if shard.offset.is_some() {
-            let message = "an offset moves the scores of all classes alike: leave out `columns.offset`";
+            let message = "offsets are not supported for multiclass targets: leave out `columns.offset`";
             return Err(LearnError::Data(message.into()));
         }
         let Some(target) = shard.target.as_ref().filter(|target| target.len() == shard.rows) else {
@@ -178,7 +185,7 @@ impl Softmax {
             }
             Message::Gradient(points, factors, _) | Message::Curvature(points, factors, _) => (points, factors),
         };
-        let other = || LearnError::Data("a step is of another schema than the shard".into());
+        let other = || LearnError::Data("the step input does not match the schema of the shard".into());
         let numeric = numeric_slots(&self.schema);
         let shifts: Option<Vec<Vec<f64>>> = points.iter().map(|point| point.shifts(&numeric)).collect();
         let shifts =
@@ -218,7 +225,7 @@ impl Softmax {
         let scaling = Scaling::new(&self.schema, survey, choices)?;
         let weight: f64 = totals.iter().sum();
         if scaling.factor.iter().chain(&scaling.centre).any(|x| !x.is_finite()) || !weight.is_finite() {
-            return Err(LearnError::Data("features or weights overflow when they are summed: scale them down".into()));
+            return Err(LearnError::Data("the sum of the features or weights overflows: scale them down".into()));
         }
         let mut start = vec![0.0; self.classes() * self.side()];
         if self.fit_intercept {
@@ -239,12 +246,13 @@ impl Softmax {
         Ok(Begun { scaling, factors, totals, one_of, is_bent: false, optimizer: Lbfgs::new(start, l1, stop) })
     }
 
-    /// A class's coordinates as a function of the stored columns.
+    /// Converts the coordinates of one class to a linear function of the stored columns.
     fn point(&self, scaling: &Scaling, own: &[f64]) -> Point {
         let (intercept, coefficients) = self.split(own);
         Point::of(&self.schema, scaling, intercept, coefficients)
     }
 
+    /// Passes the loss and gradient to the optimizer, and ends the warm-up phase once that has stopped.
     fn tell(&self, begun: &mut Begun, [weight, loss]: [f64; 2], residuals: &[f64], sums: &[f64]) -> Result<Status, LearnError> {
         let (scaling, numeric) = (&begun.scaling, numeric_slots(&self.schema));
         let mut gradient = Vec::with_capacity(self.classes() * self.side());
@@ -264,7 +272,7 @@ impl Softmax {
         let l2 = self.coordinates(|f| scaling.l2 * f * f, scaling);
         let at = begun.optimizer.ask();
         if gradient.len() != at.len() {
-            return Err(LearnError::Data("a partial is of another schema than the fit".into()));
+            return Err(LearnError::Data("partial result does not match the training schema".into()));
         }
         gradient.iter_mut().zip(at).zip(&l2).for_each(|((g, x), l)| *g += l * x);
         let value = loss / weight + half_squares(at, &l2);
@@ -276,7 +284,7 @@ impl Softmax {
             return Ok(status);
         }
         begun.one_of = 1;
-        // A dense curvature does not know the corners of an l1 penalty.
+        // A dense preconditioner does not account for the kinks of an L1 penalty.
         begun.is_bent = self.l1 == 0.0 && gradient.len() <= MOST_BENT;
         if !begun.is_bent {
             begun.optimizer = begun.optimizer.clone().onto(self.stop, None);
@@ -285,15 +293,16 @@ impl Softmax {
     }
 }
 
-/// The number of a row's class, if its target is one.
+/// Returns the class index that a target encodes, or `None` if it is not a valid class.
 pub(crate) fn class_of(target: f64, classes: usize) -> Option<usize> {
     (target >= 0.0 && target < classes as f64 && target.fract() == 0.0).then_some(target as usize)
 }
 
-/// What multiplies the weights of each class's rows. `weights` of the classes, and how many rows are of none.
+/// Returns the weight multiplier of each class, given the total weight of each class and the number of rows with an
+/// invalid target.
 ///
 /// # Errors
-/// Rows are of no class, or all of one.
+/// Returns an error if a target is not a valid class, or if there is only one class.
 pub(crate) fn factors(
     schema: &Schema,
     rows: u64,
@@ -310,7 +319,7 @@ pub(crate) fn factors(
     if let [only] = met[..] {
         let class = &schema.classes[only];
         return data(format!(
-            "all {rows} training rows of positive weight have the target `{class}`: a classifier needs two classes at least"
+            "all {rows} training rows with a positive weight have the target `{class}`: a classifier needs at least two classes"
         ));
     }
     let (all, present): (f64, f64) = (weights.iter().sum(), met.len() as f64);
@@ -322,7 +331,7 @@ pub(crate) fn factors(
 }
 
 fn overflow() -> LearnError {
-    LearnError::Data("the fit overflows: scale the features down".into())
+    LearnError::Data("numeric overflow during training: scale the features down".into())
 }
 
 impl ElementwisePartial for Softmax {
@@ -399,7 +408,7 @@ impl Algorithm for Softmax {
                 (begun.is_bent, begun.optimizer) = (false, begun.optimizer.clone().onto(self.stop, known));
             }
             (Some(Partial::Gradient(..) | Partial::Curvature(..)), None) => {
-                return Err(LearnError::Data("the fit has not begun".into()));
+                return Err(LearnError::Data("training has not started".into()));
             }
         }
         Ok(if state.status == Status::Continue { Progress::Continue } else { Progress::Done })
@@ -416,7 +425,7 @@ impl Algorithm for Softmax {
     }
 
     fn finish(&self, state: State) -> Result<Fitted, LearnError> {
-        let begun = state.begun.ok_or_else(|| LearnError::Data("the fit has not begun".into()))?;
+        let begun = state.begun.ok_or_else(|| LearnError::Data("training has not started".into()))?;
         let point = begun.optimizer.point();
         let class = |own: &[f64]| {
             let (intercept, coefficients) = self.split(own);
@@ -435,13 +444,13 @@ impl Algorithm for Softmax {
         let names = self.schema.dense_slots();
         let still = listed(names.iter().filter(|(j, _)| begun.scaling.factor[*j] == 0.0).map(|(_, name)| name.as_str()));
         let mut warnings: Vec<String> =
-            still.map(|list| format!("constant in the training rows, coefficient 0: {list}")).into_iter().collect();
+            still.map(|list| format!("these features are constant in the training rows and get a coefficient of 0: {list}")).into_iter().collect();
         let never = self.schema.classes.iter().zip(&begun.totals).filter(|(_, total)| **total == 0.0 && self.fit_intercept);
-        warnings.extend(never.map(|(name, _)| format!("class `{name}` has no training row: its probability is 0 for every row")));
+        warnings.extend(never.map(|(name, _)| format!("class `{name}` has no training rows, so its predicted probability is always 0")));
         if !converged {
             let steps = begun.optimizer.iterations();
             warnings.push(format!(
-                "not converged after {steps} steps: set `max_iterations` higher, or `l2` above 0 where classes are separated"
+                "the solver did not converge after {steps} iterations; increase `max_iterations`, or set `l2` above 0 if the classes are perfectly separated"
             ));
         }
         let model = Model::Softmax(SoftmaxModel { intercepts, coefficients });

@@ -1,4 +1,4 @@
-//! What linear learners send to shards and get back.
+//! The step inputs and partial results that the coordinator and the workers exchange while they train a linear model.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,20 +7,20 @@ use crate::algorithm::Merge;
 use crate::kernels::Survey;
 use crate::shard::Schema;
 
-/// What a step asks of every shard.
+/// The input of one step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Message {
-    /// A first look.
+    /// The statistics pass.
     Survey,
-    /// Loss and gradient at a point.
+    /// Computes the loss and gradient at a point.
     Gradient(Point),
-    /// Loss, gradient and Hessian at a point, in the scaled slots.
+    /// Computes the loss, gradient and Hessian at a point, with respect to the standardized features.
     SecondOrder {
         /// The point.
         point: Point,
-        /// Subtracted from every slot.
+        /// The value subtracted from each feature.
         centre: Vec<f64>,
-        /// Multiplied then.
+        /// The factor applied after centering.
         factor: Vec<f64>,
     },
 }
@@ -28,19 +28,19 @@ pub enum Message {
 /// A linear function of the stored columns.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Point {
-    /// Added to every row.
+    /// The intercept.
     pub intercept: f64,
-    /// Subtracted first: of the slots of numeric columns only, the others take no shift.
+    /// The value subtracted from each numeric feature. Other features are not shifted and have no entry.
     pub shift: Vec<f64>,
-    /// Multiplied then, one per slot.
+    /// The coefficient of each feature index, applied after the shift.
     pub weight: Vec<f64>,
-    /// Multiplies the weights of the classes.
+    /// The weight multipliers of the two classes.
     pub class_weight: Option<[f64; 2]>,
 }
 
 impl Point {
-    /// Coefficients of scaled slots as a function of the stored columns. Shifts of slots go into the intercept, so that absent
-    /// slots cost nothing.
+    /// Converts coefficients of standardized features to a function of the stored columns. The centers of categorical
+    /// and sparse features are folded into the intercept, so that their zeros cost nothing.
     pub fn of(schema: &Schema, scaling: &Scaling, mut intercept: f64, coefficients: &[f64]) -> Self {
         let weight: Vec<f64> = coefficients.iter().zip(&scaling.factor).map(|(b, f)| b * f).collect();
         let mut shift = Vec::new();
@@ -54,7 +54,8 @@ impl Point {
         Self { intercept, shift, weight, class_weight: scaling.class_weight }
     }
 
-    /// The shift of every slot, from those of the numeric ones; `None` if there are too few or too many.
+    /// Returns the shift of every feature index, or `None` if the number of shifts does not match the number of numeric
+    /// features.
     pub fn shifts(&self, numeric: &[bool]) -> Option<Vec<f64>> {
         let mut own = self.shift.iter();
         let mut shifts = vec![0.0; numeric.len()];
@@ -65,12 +66,13 @@ impl Point {
     }
 }
 
-/// What a shard answers.
+/// The partial result of one step. Below, w is the row weight, r the weighted residual, c the weighted second
+/// derivative, and t the standardized features.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Partial {
-    /// To a first look.
+    /// The dataset statistics.
     Survey(Survey),
-    /// Sums of loss and residuals, transposed product per slot.
+    /// The sums for the loss and the gradient.
     Gradient {
         /// Σ w·loss.
         loss: f64,
@@ -88,12 +90,12 @@ pub enum Partial {
         /// Σ c·t t'.
         hessian: Vec<f64>,
     },
-    /// The shard cannot be read as the schema says.
+    /// The shard does not match the schema.
     Fault(String),
 }
 
 impl Partial {
-    /// Whether it speaks of a schema with this many columns and slots.
+    /// Returns whether the partial matches a schema with this many columns and feature indices.
     pub fn is_of(&self, columns: usize, slots: usize) -> bool {
         let side = slots + 1;
         match self {
@@ -110,7 +112,7 @@ impl Partial {
         }
     }
 
-    /// Whether both answer the same question over the same schema.
+    /// Returns whether both partials belong to the same kind of step and the same schema.
     fn is_like(&self, other: &Self) -> bool {
         match (self, other) {
             (Partial::Survey(a), Partial::Survey(b)) => {
@@ -132,7 +134,7 @@ impl Merge for Partial {
     fn merge(&mut self, right: Self) {
         let add = |a: &mut [f64], b: Vec<f64>| a.iter_mut().zip(b).for_each(|(a, b)| *a += b);
         if !self.is_like(&right) {
-            *self = Partial::Fault("partials of two different steps met".into());
+            *self = Partial::Fault("cannot merge partial results from different steps".into());
             return;
         }
         match (&mut *self, right) {
@@ -149,7 +151,7 @@ impl Merge for Partial {
                 add(gradient, g);
                 add(hessian, h);
             }
-            _ => *self = Partial::Fault("partials of two different steps met".into()),
+            _ => *self = Partial::Fault("cannot merge partial results from different steps".into()),
         }
     }
 }

@@ -1,6 +1,7 @@
-//! The parameter `warm_start`: boosting that goes on from an earlier model. In a job file it names the model; where the
-//! program is built the model itself stands there. Its scores are what the first new tree corrects, and its trees stand
-//! before the new ones.
+//! Warm start: continues gradient boosting from an earlier model.
+//!
+//! In a job file, the `warm_start` parameter is a model reference. It is replaced by the model itself before the
+//! program is built. The first new tree corrects that model's scores, and the new trees are appended to its trees.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +15,15 @@ use crate::shard::Schema;
 use crate::trees::model::TreeModel;
 use crate::trees::objective::Objective;
 
-/// Name of the parameter.
+/// The name of the parameter.
 pub const NAME: &str = "warm_start";
 
 fn wrong(message: impl Into<String>) -> LearnError {
     LearnError::param(NAME, message)
 }
 
-/// The model to go on from, if there is one. Without a schema there are no models yet, only their names.
+/// Returns the model to continue from, if any. While parameters are validated without a schema, the value is still a
+/// model reference, and the result is `None`.
 pub(super) fn earlier(params: &Params<'_>, objective: Objective, schema: &Schema) -> Result<Option<TreeModel>, LearnError> {
     let value = match params.get(NAME) {
         None | Some(Value::Null) => return Ok(None),
@@ -29,30 +31,30 @@ pub(super) fn earlier(params: &Params<'_>, objective: Objective, schema: &Schema
     };
     match value.as_str() {
         Some(name) if schema.features.is_empty() && !name.is_empty() => return Ok(None),
-        Some(name) if !name.is_empty() => return Err(wrong(format!("model `{name}` was not read before training began"))),
-        _ if schema.features.is_empty() => return Err(wrong(format!("{value} does not name a model: write NAME@VERSION"))),
+        Some(name) if !name.is_empty() => return Err(wrong(format!("model `{name}` was not loaded before training started"))),
+        _ if schema.features.is_empty() => return Err(wrong(format!("{value} is not a model reference: expected NAME@VERSION"))),
         _ => {}
     }
-    let model: Model = serde_json::from_value(value.clone()).map_err(|e| wrong(format!("the earlier model is damaged: {e}")))?;
-    let Model::Trees(model) = model else { return Err(wrong("the earlier model is not one of trees")) };
+    let model: Model = serde_json::from_value(value.clone()).map_err(|e| wrong(format!("the earlier model is corrupt: {e}")))?;
+    let Model::Trees(model) = model else { return Err(wrong("the earlier model is not a tree model")) };
     model.check(schema)?;
     if (model.task, model.link) != (objective.task(), objective.link()) {
-        return Err(wrong("the earlier model was fitted with another objective"));
+        return Err(wrong("the earlier model was trained with a different objective"));
     }
     Ok(Some(model))
 }
 
-/// Whether boosting with some parameters may go on from a model that was boosted with others.
+/// Checks that boosting with `params` can continue from a model that was trained with `before`.
 ///
 /// # Errors
-/// It may not: what is boosted has changed.
+/// Returns an error if the objective or one of its parameters differs.
 pub fn may_continue(params: &BTreeMap<String, Value>, before: &BTreeMap<String, Value>) -> Result<(), LearnError> {
-    // How many classes there are is the data's to say, and the model's schema keeps them.
+    // The number of classes is not compared here. It comes from the data, and the model's schema records it.
     let of = |values| objective(&Params::new(values, PARAMS)?, 0);
     if of(params)? == of(before)? {
         return Ok(());
     }
-    Err(wrong("the model was fitted with another objective: what is boosted must stay the same, its own parameters too"))
+    Err(wrong("the model was trained with a different objective: the objective and its parameters must stay the same"))
 }
 
 #[cfg(test)]
@@ -71,8 +73,8 @@ mod tests {
     #[test]
     fn only_the_objective_must_stay() {
         check(json!({"task": "binary", "trees": 5}), json!({"objective": "binary", "max_leaves": 3}), "fine");
-        check(json!({"objective": "absolute"}), json!({"objective": "huber"}), "another objective");
-        check(json!({"objective": "quantile", "probability": 0.9}), json!({"objective": "quantile"}), "another objective");
+        check(json!({"objective": "absolute"}), json!({"objective": "huber"}), "different objective");
+        check(json!({"objective": "quantile", "probability": 0.9}), json!({"objective": "quantile"}), "different objective");
         check(json!({"objective": "poisson"}), json!({"objective": "poisson", "warm_start": "m@1"}), "fine");
     }
 }

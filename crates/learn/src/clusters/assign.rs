@@ -1,6 +1,8 @@
-//! Which centre is nearest to each row of a shard, and what the rows of each centre come to. Bounds kept from the step before spare most rows a look at
-//! all centres (Hamerly, "Making k-means even faster", 2010). They decide what is computed, never what comes out: where rounding could matter, all
-//! centres are looked at.
+//! The assignment step of k-means: finds the nearest center of each row in a shard, and sums the rows of each cluster.
+//!
+//! Distance bounds from the previous iteration let most rows skip the comparison with all centers (Hamerly, "Making
+//! k-means even faster", 2010). The bounds never change the result: if rounding could matter, the row is compared with
+//! all centers.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,22 +11,22 @@ use crate::algorithm::Merge;
 use crate::kernels::level::Kernel;
 use crate::kernels::{Design, LANES, Level, Vector};
 
-/// Rows far from their centres that a step remembers, for clusters that have none.
+/// The number of rows farthest from their centers that a step keeps, to reinitialize empty clusters.
 const FAR: usize = 8;
-/// Rows followed to their own centres side by side.
+/// The number of rows whose distances to their own centers are computed together.
 const FEW: usize = 4;
-/// Numbers of the rows that are looked at together.
+/// The target number of coordinates in one chunk of rows.
 const TOGETHER: usize = 1 << 14;
 
-/// Rows of the clusters of a start.
+/// The per-cluster sums for one set of centers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Assigned {
     /// Σ weight · squared distance.
     pub(super) sse: f64,
     pub(super) weights: Vec<f64>,
-    /// Sums of the points of each cluster, one behind the other.
+    /// The weighted sum of the points of each cluster, concatenated.
     pub(super) sums: Vec<f64>,
-    /// Squared distance and point of the rows that lie farthest from their centres.
+    /// The squared distance and coordinates of the rows that are farthest from their centers.
     pub(super) far: Vec<(f64, Vec<f64>)>,
 }
 
@@ -56,12 +58,13 @@ impl Assigned {
     }
 }
 
-/// What a step knows about the rows of a shard.
+/// The assignments and distance bounds that a shard carries from one iteration to the next.
 #[derive(Debug, Default)]
 pub(super) struct Known {
-    /// The centres of that step, less the origin, one behind the other.
+    /// The centers of the previous iteration, relative to the origin and concatenated.
     centres: Vec<f64>,
-    /// Of each row its centre, and how far every other one was away at least; below 0: nothing is known.
+    /// For each row, its center and a lower bound on the distance to every other center. A negative bound means
+    /// unknown.
     rows: Vec<(u32, f32)>,
 }
 
@@ -71,11 +74,11 @@ impl Known {
     }
 }
 
-/// Finds the nearest of `centres` (point after point) for each row, and sums up. `origin` is the same in all steps, and 0 for slots that are not
-/// numbers.
+/// Assigns each row to the nearest of the concatenated `centers`, and sums the rows of each cluster. `origin` must be
+/// the same in all iterations, and 0 for non-numeric features.
 ///
 /// # Panics
-/// If the design has other slots than the space, or there are none.
+/// Panics if the design matrix has no features, or a different number than `space`.
 pub(super) fn assign(
     level: Level,
     (space, design, weight): (&Space, &Design<'_>, Option<&[f64]>),
@@ -83,7 +86,7 @@ pub(super) fn assign(
     known: &mut Known,
 ) -> Assigned {
     let width = design.width;
-    assert!(space.width() == width && width > 0, "as many slots as the space has");
+    assert!(space.width() == width && width > 0, "the design matrix must match the feature space");
     if design.is_all_sparse() {
         return super::sparse::assign(design, weight, centres, origin);
     }
@@ -104,13 +107,13 @@ pub(super) fn assign(
     out
 }
 
-/// What the places of the centres say about distances.
+/// Distance bounds that follow from the positions of the centers.
 struct Bounds {
-    /// How far each centre is from the next one at least.
+    /// For each center, a lower bound on the distance to the nearest other center.
     apart: Vec<f64>,
-    /// How far any other centre than this one has moved at most.
+    /// For each center, an upper bound on how far any other center has moved.
     others_moved: Vec<f64>,
-    /// Squared distances computed here and ‖x − c‖² differ by less than this share of ‖x‖² + ‖c‖².
+    /// The computed squared distances differ from ‖x − c‖² by less than this fraction of ‖x‖² + ‖c‖².
     share: f64,
     /// The largest ‖c‖².
     largest: f64,
@@ -118,7 +121,7 @@ struct Bounds {
 
 impl Bounds {
     fn new(centres: &[f64], before: &[f64], (width, rows): (usize, usize)) -> Self {
-        // Far more than the roundings of a sum of so many products.
+        // This is well above the rounding error of a dot product of this length.
         let share = 4.0 * (width + 8) as f64 * f64::EPSILON;
         let count = centres.len() / width;
         let each = || centres.chunks_exact(width);
@@ -129,7 +132,7 @@ impl Bounds {
                 others_moved.iter_mut().enumerate().filter(|(other, most)| *other != own && (moved.is_nan() || moved > **most));
             others.for_each(|(_, most)| *most = moved);
         }
-        // Not worth it for few rows.
+        // The pairwise distances between centers pay off only if there are many rows.
         let mut apart = vec![0.0; count];
         if count * count < rows {
             for (own, (centre, apart)) in each().zip(&mut apart).enumerate() {
@@ -142,12 +145,13 @@ impl Bounds {
     }
 }
 
+/// The SIMD kernel of the assignment step.
 struct Assign<'a> {
     space: &'a Space,
     design: &'a Design<'a>,
     weight: Option<&'a [f64]>,
     origin: &'a [f64],
-    /// Centres less the origin, one behind the other, and the same for the kernel.
+    /// The centers relative to the origin, concatenated. `packed` holds them in the layout of the distance kernel.
     centres: &'a [f64],
     packed: Centres,
     bounds: Bounds,
@@ -155,18 +159,19 @@ struct Assign<'a> {
     out: Assigned,
 }
 
-/// What is known of some rows in this step.
+/// Working buffers for one chunk of rows.
 struct Chunk {
-    /// Block after block.
+    /// The coordinates of the rows, block by block.
     points: Vec<[f64; LANES]>,
-    /// ‖x‖², the centre and its squared distance, row after row.
+    /// ‖x‖² of each row. The next two fields hold its cluster and its squared distance to that center.
     norms: Vec<f64>,
     clusters: Vec<u32>,
     squares: Vec<f64>,
-    /// Rows that must look at all centres.
+    /// The rows that must be compared with all centers.
     open: Vec<u32>,
-    /// Their points, and their squared distances to all centres.
+    /// The coordinates of one block of unresolved rows.
     gathered: Vec<[f64; LANES]>,
+    /// Their values of ‖c‖²/2 − x·c for all centers.
     all: Vec<[[f64; LANES]; Centres::SIDE_BY_SIDE]>,
 }
 
@@ -205,7 +210,8 @@ impl Kernel for Assign<'_> {
 }
 
 impl Assign<'_> {
-    /// Reads a block of rows and follows them to the centres that they had.
+    /// Reads a block of rows and computes the distances to their previous centers. Rows whose bounds cannot prove that
+    /// this center is still the nearest are marked as unresolved.
     #[inline(always)]
     fn follow(&mut self, chunk: &mut Chunk, block: usize, at: usize, rows: usize) {
         let width = self.design.width;
@@ -232,7 +238,7 @@ impl Assign<'_> {
             let apart = self.bounds.apart[cluster] - (squares[lane] + doubt).sqrt();
             let bound = if kept > apart { kept } else { apart };
             lower[lane] = bound;
-            // Also where anything is no number.
+            // The negated form also marks the row as unresolved if any value is NaN.
             is_open[lane] = !(lower[lane] > 0.0 && bound * bound > squares[lane] + 2.0 * doubt);
         }
         chunk.clusters[block * LANES..][..LANES].copy_from_slice(&clusters);
@@ -245,7 +251,7 @@ impl Assign<'_> {
         }
     }
 
-    /// Looks at all centres for some of the open rows.
+    /// Compares one block of unresolved rows with all centers.
     #[inline(always)]
     fn look<V: Vector>(&mut self, chunk: &mut Chunk, from: usize, first: usize) {
         let width = self.design.width;
@@ -304,7 +310,8 @@ impl Assign<'_> {
     }
 }
 
-/// ‖c‖²/2 − x·c of each row of a block and its own centre, as [`products`] computes them.
+/// Returns ‖c‖²/2 − x·c for each row of a block and its own center, in the same order of operations as the full
+/// distance kernel.
 #[inline(always)]
 fn own(points: &Block, centres: &[f64], packed: &Centres, clusters: &[u32; LANES]) -> [f64; LANES] {
     let (width, mut out) = (points.len(), [0.0; LANES]);
@@ -332,7 +339,7 @@ fn own(points: &Block, centres: &[f64], packed: &Centres, clusters: &[u32; LANES
     out
 }
 
-/// A bound that is not above the number; −1 if that is none or too small.
+/// Rounds a lower bound down to f32. Returns −1 (unknown) if it is NaN or too small.
 #[inline(always)]
 fn rounded_down(bound: f64) -> f32 {
     let (least, most) = (1e-30, f64::from(f32::MAX));
@@ -351,7 +358,8 @@ mod tests {
     use super::*;
     use crate::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
 
-    /// Rows at and between centres, far out and missing; centres that move a little, a lot, and not at all.
+    /// Covers rows at centers, between centers, far away and with missing values, and centers that move a little, a lot
+    /// or not at all.
     #[test]
     fn what_is_known_never_shows() {
         let rows = 1_500;

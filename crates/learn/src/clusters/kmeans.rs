@@ -1,5 +1,8 @@
-//! k-means (Lloyd, 1982) in steps over shards: rounds that draw candidates, a step that weighs them, then centres that move to the mean of
-//! their rows until they rest. Several starts share each step; after a few only the best one goes on.
+//! Distributed k-means (Lloyd, 1982).
+//!
+//! Training starts with k-means|| initialization: a few rounds sample candidate centers, and one step weights them.
+//! Lloyd iterations then move each center to the mean of its rows until convergence. Several initializations (starts)
+//! share each pass, and after a few iterations only the best one continues.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,95 +17,103 @@ use crate::model::{Fitted, Model};
 use crate::philox::Stream;
 use crate::shard::{EncodedShard, Schema, Segment};
 
-/// Rounds that draw candidates after the first one, and how many for each cluster.
+/// The number of sampling rounds after the first. Each samples `OVERSAMPLING` candidates per cluster.
 const ROUNDS: usize = 3;
 const OVERSAMPLING: usize = 2;
-/// Steps after which only the best start goes on.
+/// The number of iterations after which only the best start continues.
 const TOGETHER: u32 = 3;
-/// Most numbers of all centres together.
+/// The maximum total number of coordinates of all centers.
 const MOST: usize = 1 << 24;
-/// Most numbers of the drawn points for which rows are summed up.
+/// The maximum total number of candidate coordinates for which the rows nearest to each candidate are summed.
 const MOST_SUMS: usize = 1 << 20;
 
-/// Clusters to be found.
+/// The k-means learner.
 #[derive(Debug, Clone)]
 pub struct KMeans {
-    /// How many.
+    /// The number of clusters.
     pub k: usize,
-    /// Starts that are tried side by side.
+    /// The number of initializations that run in parallel.
     pub starts: usize,
-    /// Steps at most.
+    /// The maximum number of iterations.
     pub max_iterations: u32,
-    /// It ends when the centres' squared moves are below this times the mean variance of the slots.
+    /// Training stops when the total squared shift of the centers is at most this value times the mean feature
+    /// variance.
     pub tolerance: f64,
-    /// First centres, point after point; none: they are drawn.
+    /// The initial centers, concatenated. If absent, they are chosen with k-means||.
     pub first: Option<Vec<f64>>,
-    /// Of what is drawn.
+    /// The random seed.
     pub seed: u64,
-    /// Instruction set.
+    /// The SIMD instruction set.
     pub level: Level,
-    /// Of the shards.
+    /// The schema of the shards.
     pub schema: Schema,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Phase {
+    /// Candidate centers are being sampled.
     Draw,
+    /// The candidates are being weighted.
     Weigh,
+    /// Lloyd iterations are running.
     Move,
-    /// The centres rest: what they come to is measured.
+    /// The centers are final; one more pass computes the loss and the cluster sizes.
     Measure,
 }
 
-/// Where a fit stands.
+/// The coordinator's training state.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct State {
     phase: Phase,
-    /// Points that the rounds have drawn, one behind the other.
+    /// The concatenated candidates of each sampling round.
     drawn: Vec<Vec<f64>>,
-    /// Sum of the weights, and the mean variance of the slots.
+    /// The sum of the row weights.
     weight: f64,
+    /// The mean variance of the features.
     variance: f64,
-    /// The mean of the rows, less which distances are computed; 0 for slots that are not numbers.
+    /// The mean of the rows, which is subtracted before distances are computed; 0 for non-numeric features.
     origin: Vec<f64>,
     starts: Vec<Start>,
     iterations: u32,
     converged: bool,
 }
 
+/// The state of one initialization.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Start {
     centres: Vec<f64>,
-    /// Σ weight · squared distance before the last move, and the weight of each cluster.
+    /// The weighted sum of squared distances before the last update.
     sse: f64,
+    /// The total row weight of each cluster.
     sizes: Vec<f64>,
 }
 
-/// What a step asks.
+/// The input of one step.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Message {
-    /// Rows for the next round.
+    /// Samples candidates for the given round.
     Draw(u32),
-    /// The weight of the rows nearest to each drawn point.
+    /// Computes the total weight of the rows nearest to each candidate.
     Weigh,
-    /// The means of the rows of each cluster, for each start: the origin and the centres.
+    /// Assigns rows to clusters, given the origin and the centers of each start.
     Assign(Vec<f64>, Vec<Vec<f64>>),
 }
 
-/// What a shard answers.
+/// The partial result of one step.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Partial {
-    /// Drawn rows; in the first round what is known of all.
+    /// The sampled candidates and, in the first round, the dataset statistics.
     Draw(Box<Drawn>),
-    /// Of each drawn point the weight of its rows, and their weighted sum unless that takes too much room.
+    /// For each candidate, the total weight of its rows and their weighted sum. The sums are omitted if they would be
+    /// too large.
     Weigh(Vec<f64>, Vec<f64>),
-    /// Of each start.
+    /// The cluster sums of each start.
     Assign(Vec<Assigned>),
-    /// The shard cannot be read as the schema says.
+    /// The shard does not match the schema.
     Fault(String),
 }
 
-/// Rows of a round.
+/// The result of a sampling round.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Drawn {
     draw: Draw,
@@ -110,8 +121,9 @@ pub struct Drawn {
     weight: f64,
     sums: Vec<f64>,
     squares: f64,
-    /// Rows with a missing or infinite value, by slot, and with such a weight.
+    /// The number of missing or infinite values of each feature index.
     bad: Vec<u64>,
+    /// The number of rows with a missing, infinite or negative weight.
     bad_weights: u64,
 }
 
@@ -134,12 +146,13 @@ impl Merge for Partial {
                 add(sums, &more_sums);
             }
             (Partial::Assign(left), Partial::Assign(right)) => left.iter_mut().zip(right).for_each(|(l, r)| l.merge(r)),
-            _ => *self = Partial::Fault("partials of two different steps met".into()),
+            _ => *self = Partial::Fault("cannot merge partial results from different steps".into()),
         }
     }
 }
 
-/// The nearest drawn point of each training row, as far as rounds were looked at; then what is known of each start, and what its rows come to.
+/// The state of a shard between steps. During initialization, it holds the nearest candidate of each training row.
+/// Afterwards, it holds the distance bounds and the cluster sums of each start.
 #[derive(Debug, Default)]
 pub struct Local {
     rounds: usize,
@@ -150,30 +163,32 @@ pub struct Local {
 }
 
 impl KMeans {
-    /// Whether the features can be clustered.
+    /// Checks that the centers are not too large.
     ///
     /// # Errors
-    /// There are none, or too many slots for so many clusters.
+    /// Returns an error if the encoded features have no dimensions, or too many for this number of clusters.
     pub fn check(&self) -> Result<(), LearnError> {
         let (width, most) = (self.schema.width(), MOST / self.k);
         if self.schema.features.is_empty() || (1..=most).contains(&width) {
             return Ok(());
         }
-        let message = format!("{} clusters of features with {width} slots are too many; there may be {most} slots", self.k);
-        Err(LearnError::param("k", message).hint("hash or one_hot to fewer slots, or look for fewer clusters"))
+        let message = format!("{} clusters are too many for features with {width} dimensions; this `k` allows at most {most} dimensions", self.k);
+        Err(LearnError::param("k", message).hint("reduce the output size of the `hash` or `one_hot` steps, or decrease `k`"))
     }
 
-    /// The training rows of a shard, with their weights.
+    /// Returns the training rows of a shard and their weights.
     fn rows<'a>(&self, shard: &'a EncodedShard) -> Result<(Design<'a>, Option<&'a [f64]>), LearnError> {
         let rows = shard.range(Segment::Train);
         let design = Design::new(&self.schema, shard, rows.clone())?;
         if design.width == 0 {
-            return Err(LearnError::Data("there are no features: rows have no places to be clustered by".into()));
+            return Err(LearnError::Data("there are no features to cluster the rows by".into()));
         }
         let weight = shard.weight.as_deref().filter(|weight| weight.len() == shard.rows);
         Ok((design, weight.map(|weight| &weight[rows])))
     }
 
+    /// Samples candidates with a probability proportional to their weighted squared distance from the earlier
+    /// candidates. The first round also computes the dataset statistics.
     fn drawn(&self, round: u32, shard: &EncodedShard, local: &Local) -> Result<Partial, LearnError> {
         let (design, weight) = self.rows(shard)?;
         let space = Space::of(&self.schema);
@@ -229,10 +244,10 @@ impl KMeans {
         Ok(Partial::Weigh(weights, sums))
     }
 
-    /// What the rows of a shard come to for each start.
+    /// Runs the assignment step on a shard for each start, and stores the results in `local`.
     fn assign(&self, origin: &[f64], starts: &[Vec<f64>], shard: &EncodedShard, local: &mut Local) {
         (local.rounds, local.points, local.nearest) = Default::default();
-        // `partial` says what is wrong with the shard.
+        // An invalid shard is reported later, by `partial`.
         let Ok((design, weight)) = self.rows(shard) else { return };
         let space = Space::of(&self.schema);
         local.known.resize_with(starts.len(), Known::default);
@@ -241,7 +256,7 @@ impl KMeans {
             each.map(|(centres, known)| assign(self.level, (&space, &design, weight), (centres, origin), known)).collect();
     }
 
-    /// What the first round says of all rows.
+    /// Validates the dataset statistics of the first round, and stores them in the state.
     fn begin(&self, state: &mut State, drawn: &Drawn) -> Result<(), LearnError> {
         let data = |message: String| Err(LearnError::Data(message));
         let mut slots = drawn.bad.iter();
@@ -264,7 +279,7 @@ impl KMeans {
             return data(format!("the weights of all {} training rows are 0", drawn.rows));
         }
         if !drawn.weight.is_finite() || !drawn.squares.is_finite() {
-            return data("features or weights overflow when they are summed: scale them down".into());
+            return data("the sum of the features or weights overflows: scale them down".into());
         }
         let means: f64 = drawn.sums.iter().map(|sum| (sum / drawn.weight) * (sum / drawn.weight)).sum();
         state.weight = drawn.weight;
@@ -274,7 +289,7 @@ impl KMeans {
         Ok(())
     }
 
-    /// Moves the centres of a start to the means of their rows; gives the sum of their squared moves.
+    /// Moves the centers of a start to the means of their rows, and returns the sum of the squared shifts.
     fn follow(&self, start: &mut Start, assigned: Assigned) -> f64 {
         let (width, mut moved) = (start.centres.len() / self.k, 0.0);
         let mut far = assigned.far.into_iter().map(|(_, point)| point);
@@ -282,7 +297,7 @@ impl KMeans {
         for ((centre, sum), weight) in clusters {
             let next: Vec<f64> = match *weight > 0.0 {
                 true => sum.iter().map(|sum| sum / weight).collect(),
-                // A cluster without rows starts again where rows lie farthest from their centres.
+                // An empty cluster is reinitialized with one of the rows that are farthest from their centers.
                 false => far.next().unwrap_or_else(|| centre.to_vec()),
             };
             moved += square(centre, &next);
@@ -384,7 +399,8 @@ impl Algorithm for KMeans {
                 }
             }
             (Phase::Weigh, Some(Partial::Weigh(weights, sums))) => {
-                // A drawn row has all its noise, and was drawn for lying far out: the mean of its rows stands for them better.
+                // A sampled row is noisy and biased toward outliers, so the mean of the rows nearest to it represents
+                // them better.
                 let (mut points, width) = (state.drawn.concat(), self.schema.width());
                 move_to_means(&mut points, &sums, &weights, width);
                 let found = centres(&points, &weights, width, self.k, self.starts, self.seed);
@@ -392,7 +408,7 @@ impl Algorithm for KMeans {
                     let different = weights.iter().filter(|weight| **weight > 0.0).count();
                     LearnError::param(
                         "k",
-                        format!("the training rows have {different} different points, {} clusters are asked for", self.k),
+                        format!("the training rows have only {different} distinct points, fewer than the {} clusters requested", self.k),
                     )
                 })?;
                 let start = |centres: Vec<f64>| Start { centres, sse: 0.0, sizes: Vec::new() };
@@ -419,7 +435,7 @@ impl Algorithm for KMeans {
                 state.starts.sort_by(|a, b| a.sse.total_cmp(&b.sse));
                 return Ok(Progress::Done);
             }
-            _ => return Err(LearnError::Data("a partial is of another step than was asked".into())),
+            _ => return Err(LearnError::Data("partial result does not match the current step".into())),
         }
         Ok(Progress::Continue)
     }
@@ -431,11 +447,11 @@ impl Algorithm for KMeans {
 
     fn finish(&self, mut state: State) -> Result<Fitted, LearnError> {
         if state.starts.is_empty() {
-            return Err(LearnError::Data("the fit has not begun".into()));
+            return Err(LearnError::Data("training has not started".into()));
         }
         let best = state.starts.swap_remove(0);
         if !best.sse.is_finite() || best.centres.iter().any(|x| !x.is_finite()) {
-            return Err(LearnError::Data("distances overflow when they are summed: scale the features down".into()));
+            return Err(LearnError::Data("the sum of the distances overflows: scale the features down".into()));
         }
         let mut clusters: Vec<(f64, &[f64])> =
             best.sizes.iter().copied().zip(best.centres.chunks_exact(self.schema.width())).collect();
@@ -443,10 +459,10 @@ impl Algorithm for KMeans {
         let mut warnings = Vec::new();
         match clusters.iter().filter(|(size, _)| *size == 0.0).count() {
             0 => {}
-            empty => warnings.push(format!("{empty} of {} clusters have no training row: look for fewer", self.k)),
+            empty => warnings.push(format!("{empty} of {} clusters have no training rows; decrease `k`", self.k)),
         }
         if !state.converged {
-            warnings.push(format!("the centres still moved after {} steps: set `max_iterations` higher", state.iterations));
+            warnings.push(format!("k-means did not converge after {} iterations; increase `max_iterations`", state.iterations));
         }
         let centres = clusters.into_iter().map(|(_, centre)| centre.to_vec()).collect();
         Ok(Fitted {

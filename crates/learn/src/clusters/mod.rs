@@ -1,4 +1,4 @@
-//! Clusters around centres: k-means over shards, its first centres, and the model that it leaves.
+//! K-means clustering: distributed training, center initialization, and the fitted model.
 
 mod assign;
 pub mod kmeans;

@@ -1,4 +1,4 @@
-//! The model of clusters: a row belongs to the nearest centre.
+//! The fitted k-means model, which assigns each row to the nearest center.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,10 +11,10 @@ use crate::kernels::{Design, Level};
 use crate::model::{Kind, Score, Task, affine};
 use crate::shard::{EncodedShard, Schema};
 
-/// Centres in the schema's scale.
+/// Cluster centers, on the scale of the schema.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ClusterModel {
-    /// For each cluster a number a slot; the cluster of most training rows first.
+    /// The coordinates of each center, ordered by decreasing cluster size.
     pub centres: Vec<Vec<f64>>,
 }
 
@@ -27,9 +27,9 @@ struct Opened {
 }
 
 impl Score for Opened {
-    /// The number of the cluster and the squared distance to its centre; both NaN where a value is missing.
+    /// Returns the cluster index and the squared distance to its center. Both are NaN for a row with a missing value.
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
-        let design = Design::new(&self.schema, shard, rows.clone()).unwrap_or_else(|e| panic!("encoded for another model: {e}"));
+        let design = Design::new(&self.schema, shard, rows.clone()).unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
         let mut out = Vec::with_capacity(2 * rows.len());
         self.space.each_block(self.level, &design, (&self.centres, &self.origin), |_, rows, _, squares| {
             let (clusters, squares) = nearest(squares);
@@ -55,12 +55,12 @@ impl Kind for ClusterModel {
         if !self.centres.is_empty() && width > 0 && self.centres.iter().all(|centre| centre.len() == width) {
             return Ok(());
         }
-        Err(LearnError::Data(format!("the centres of the model are not points of {width} slots, as its schema has")))
+        Err(LearnError::Data(format!("the model's cluster centers do not have the {width} dimensions of its schema")))
     }
 
     fn centres(&self, schema: &Schema) -> Option<Vec<BTreeMap<String, f64>>> {
         let ((shift, scale), names) = (affine(schema), schema.slot_names());
-        // A column of scale 0 was constant where it was fitted.
+        // A scale of 0 means that the column was constant in the training rows.
         let raw = |j: usize, t: f64| if scale[j] == 0.0 { shift[j] } else { t / scale[j] + shift[j] };
         let named = |centre: &Vec<f64>| names.iter().enumerate().map(|(j, name)| (name.clone(), raw(j, centre[j]))).collect();
         Some(self.centres.iter().map(named).collect())

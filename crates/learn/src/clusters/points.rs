@@ -1,5 +1,7 @@
-//! Rows as points in the schema's scale, and their squared distances to centres, ‖x‖² + 2·(‖c‖²/2 − x·c), with the mean of the centres as
-//! origin, so that little cancels. Sums run over the slots in their order: bits depend on the row and the centres alone.
+//! Squared Euclidean distances between rows and cluster centers, on the scale of the schema.
+//!
+//! A distance is computed as ‖x‖² + 2·(‖c‖²/2 − x·c). The mean of the centers is used as the origin, to limit
+//! cancellation. Sums always run over the features in order, so the result depends only on the row and the centers.
 
 use crate::algorithms::scaling::numeric_slots;
 use crate::entry::Entry;
@@ -9,23 +11,23 @@ use crate::kernels::{Design, LANES, Level, Vector};
 use crate::model::affine;
 use crate::shard::Schema;
 
-/// Rows that are asked for beforehand: columns are more streams than a processor follows by itself.
+/// The prefetch distance in rows. There are more columns than the hardware prefetcher can track.
 const AHEAD: usize = 16 * LANES;
 
-/// A block of rows: for every slot a number a row.
+/// A block of rows in column-major layout: for each feature index, one value per row.
 pub(crate) type Block = [[f64; LANES]];
 
 /// The points of a block of rows.
 #[derive(Clone, Copy)]
 pub(crate) enum PointBlock<'a> {
-    /// All coordinates, less the origin.
+    /// All coordinates, relative to the origin.
     Dense(&'a Block),
-    /// The rows from `first` on of a design whose columns are all sparse.
+    /// The rows from `first` on of a design matrix whose columns are all sparse.
     Sparse { design: &'a Design<'a>, first: usize },
 }
 
 impl PointBlock<'_> {
-    /// Calls `visit` with the slot and the value of each coordinate of a row. It may skip zeros.
+    /// Calls `visit` with the feature index and the value of each coordinate of a row. It may skip zeros.
     #[inline(always)]
     pub(crate) fn for_each_coordinate(self, lane: usize, mut visit: impl FnMut(usize, f64)) {
         match self {
@@ -42,7 +44,7 @@ impl PointBlock<'_> {
     }
 }
 
-/// What turns stored columns into points.
+/// The transform from stored columns to points.
 pub(crate) struct Space {
     shift: Vec<f64>,
     scale: Vec<f64>,
@@ -55,12 +57,12 @@ impl Space {
         Self { shift, scale, is_number: numeric_slots(schema) }
     }
 
-    /// Numbers of a point.
+    /// Returns the number of coordinates of a point.
     pub(crate) fn width(&self) -> usize {
         self.scale.len()
     }
 
-    /// The mean of some centres, point after point: 0 for slots that are not numbers.
+    /// Returns the mean of the concatenated centers, with 0 for non-numeric features.
     pub(crate) fn origin(&self, centres: &[f64]) -> Vec<f64> {
         let mut origin = vec![0.0; self.width()];
         for centre in centres.chunks_exact(self.width()) {
@@ -71,11 +73,12 @@ impl Space {
         origin
     }
 
-    /// Calls `with` for blocks of rows: the first row, how many, their points less `origin`, and for each of `centres` (point after point) the
-    /// squared distances. Lanes beyond the last row hold anything.
+    /// Calls `visit` for each block of rows, with the index of its first row, its number of rows, their points relative
+    /// to `origin`, and their squared distances to each of the concatenated `centers`. Lanes beyond the last row are
+    /// unspecified.
     ///
     /// # Panics
-    /// If the design has other slots, or there are none.
+    /// Panics if the design matrix has no features, or a different number than this space.
     pub(crate) fn each_block(
         &self,
         level: Level,
@@ -83,7 +86,7 @@ impl Space {
         (centres, origin): (&[f64], &[f64]),
         with: impl FnMut(usize, usize, PointBlock<'_>, &[[f64; LANES]]),
     ) {
-        assert!(design.width == self.width() && design.width > 0, "as many slots as the space has");
+        assert!(design.width == self.width() && design.width > 0, "the design matrix must match the feature space");
         let centres = Centres::new(centres, origin);
         if design.is_all_sparse() {
             return super::sparse::each_block(design, &centres, with);
@@ -91,7 +94,8 @@ impl Space {
         level.run(Blocks { space: self, design, origin, centres, with });
     }
 
-    /// Points less `origin`, which is 0 for slots that are not numbers.
+    /// Fills `block` with the points of `rows` rows from `at` on, relative to `origin`. The origin must be 0 for
+    /// non-numeric features.
     #[inline(always)]
     pub(super) fn fill(&self, design: &Design<'_>, origin: &[f64], at: usize, rows: usize, block: &mut Block) {
         for &(slot, term) in &design.terms {
@@ -119,7 +123,7 @@ impl Space {
     }
 }
 
-/// Rows of a sparse column.
+/// Expands the rows of a sparse column into a dense block.
 #[inline(always)]
 fn sparse(offsets: &[u32], entries: &[impl Entry], block: &mut [[f64; LANES]]) {
     block.fill([0.0; LANES]);
@@ -130,20 +134,20 @@ fn sparse(offsets: &[u32], entries: &[impl Entry], block: &mut [[f64; LANES]]) {
     }
 }
 
-/// Centres less the origin, in groups whose distances are summed side by side.
+/// Centers relative to the origin, packed in groups whose distances are computed together.
 pub(super) struct Centres {
     pub(super) count: usize,
     width: usize,
-    /// Group after group: for every slot those of the group.
+    /// For each group and each feature index, the coordinates of the group's centers.
     packed: Vec<[f64; Centres::SIDE_BY_SIDE]>,
-    /// ‖c‖²/2 of each centre.
+    /// ‖c‖²/2 of each center.
     pub(super) halves: Vec<[f64; Centres::SIDE_BY_SIDE]>,
 }
 
 impl Centres {
     pub(super) const SIDE_BY_SIDE: usize = 4;
 
-    /// `centres` point after point; a point has as many numbers as `origin`.
+    /// Packs concatenated centers, each of which has the length of `origin`.
     pub(super) fn new(centres: &[f64], origin: &[f64]) -> Self {
         let width = origin.len();
         let count = centres.len() / width;
@@ -160,12 +164,12 @@ impl Centres {
         Self { count, width, packed, halves }
     }
 
-    /// Returns the coordinates of a group of centres in one slot.
+    /// Returns the coordinates of a group of centers for one feature index.
     pub(super) fn coordinates(&self, group: usize, slot: usize) -> [f64; Self::SIDE_BY_SIDE] {
         self.packed[group * self.width + slot]
     }
 
-    /// ‖c‖²/2 − x·c of a block and all centres.
+    /// Computes ‖c‖²/2 − x·c for a block of rows and all centers.
     #[inline(always)]
     pub(super) fn each<V: Vector>(&self, block: &Block, out: &mut [[[f64; LANES]; Self::SIDE_BY_SIDE]]) {
         for ((centres, halves), out) in self.packed.chunks_exact(self.width).zip(&self.halves).zip(out) {
@@ -177,7 +181,7 @@ impl Centres {
 struct Blocks<'a, F> {
     space: &'a Space,
     design: &'a Design<'a>,
-    /// What points and centres are less.
+    /// The origin that is subtracted from points and centers.
     origin: &'a [f64],
     centres: Centres,
     with: F,
@@ -210,13 +214,13 @@ impl<F: FnMut(usize, usize, PointBlock<'_>, &[[f64; LANES]])> Kernel for Blocks<
     }
 }
 
-/// What is nothing may be less by rounding; a NaN stays one.
+/// Clamps a squared distance that rounding made negative to 0. NaN is preserved.
 #[inline(always)]
 pub(super) fn not_below_zero(square: f64) -> f64 {
     if square < 0.0 { 0.0 } else { square }
 }
 
-/// ‖c‖²/2 − x·c of a block and a group of centres.
+/// Computes ‖c‖²/2 − x·c for a block of rows and one group of centers.
 #[inline(always)]
 fn products<V: Vector>(
     block: &Block,
@@ -242,8 +246,8 @@ fn products<V: Vector>(
     }
 }
 
-/// The nearest centre of each row of a block and its squared distance; of equally near ones the first. A row with a missing value has
-/// the distance ∞.
+/// Returns the nearest center of each row in a block, and its squared distance. Ties go to the first center. A row with
+/// a missing value gets an infinite distance.
 #[inline(always)]
 pub(crate) fn nearest(squares: &[[f64; LANES]]) -> ([u32; LANES], [f64; LANES]) {
     let (mut at, mut least) = ([0; LANES], [f64::INFINITY; LANES]);
@@ -257,7 +261,7 @@ pub(crate) fn nearest(squares: &[[f64; LANES]]) -> ([u32; LANES], [f64; LANES]) 
     (at, least)
 }
 
-/// Squared distance of two points.
+/// Returns the squared Euclidean distance between two points.
 pub(crate) fn square(a: &[f64], b: &[f64]) -> f64 {
     let mut sum = 0.0;
     for (a, b) in a.iter().zip(b) {

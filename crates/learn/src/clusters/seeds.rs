@@ -1,5 +1,7 @@
-//! First centres: k-means‖ (Bahmani, Moseley, Vattani, Kumar, Vassilvitskii, "Scalable k-means++", 2012). A few rounds draw rows that lie
-//! far from those before them; the means of the rows nearest to each, with their weights, are then clustered by k-means++.
+//! Center initialization with k-means|| (Bahmani, Moseley, Vattani, Kumar, Vassilvitskii, "Scalable k-means++", 2012).
+//!
+//! A few rounds sample rows that are far from the earlier candidates. Each candidate is then replaced by the mean of
+//! the rows nearest to it, and these weighted points are clustered with k-means++.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,15 +10,18 @@ use crate::algorithm::Merge;
 use crate::math;
 use crate::philox::Stream;
 
-/// Numbers that seeding may compute with for a try, about; fewer tries where there are more.
+/// The approximate budget of arithmetic operations for one assignment pass of all attempts. Larger problems get fewer
+/// attempts.
 const WORK: usize = 1 << 29;
-/// Tries of k-means++ over the drawn points, of which the best ones are kept.
+/// The maximum number of k-means++ attempts on the candidates, unless more starts are requested. The best ones are
+/// kept.
 const TRIES: usize = 32;
-/// Steps of k-means over the drawn points.
+/// The maximum number of Lloyd iterations on the candidates.
 const STEPS: usize = 10;
 
-/// Rows drawn without replacement, each with a probability that grows with its weight: those of the smallest keys (Efraimidis and
-/// Spirakis, "Weighted random sampling with a reservoir", 2006). Which ones does not depend on how rows are spread.
+/// A weighted reservoir sample without replacement, which keeps the rows with the smallest random keys (Efraimidis and
+/// Spirakis, "Weighted random sampling with a reservoir", 2006). The sample does not depend on how the rows are
+/// partitioned.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Draw {
     most: u32,
@@ -29,14 +34,14 @@ impl Draw {
         Self { most: most as u32, points: Vec::new() }
     }
 
-    /// Offers a row with a weight and a number drawn in [0, 1).
+    /// Offers a row to the sample, given its weight and a uniform random number in [0, 1).
     pub(super) fn offer(&mut self, weight: f64, uniform: f64, point: impl FnOnce() -> Vec<f64>) {
         let full = self.points.len() == self.most as usize;
-        // −ln(1 − u) ≥ u: most rows need no logarithm.
+        // Because −ln(1 − u) ≥ u, most rows can be rejected without computing a logarithm.
         if full && self.points.last().is_some_and(|(last, _)| *last * weight < uniform * (1.0 - 1e-9)) {
             return;
         }
-        // A weight of 0 gives ∞ or NaN: never drawn.
+        // A weight of 0 gives an infinite or NaN key, so the row is never sampled.
         let key = -math::ln(1.0 - uniform) / weight;
         if !key.is_finite() || full && self.points.last().is_some_and(|(last, _)| *last <= key) {
             return;
@@ -46,7 +51,7 @@ impl Draw {
         self.points.truncate(self.most as usize);
     }
 
-    /// The drawn points, one behind the other.
+    /// Returns the sampled points, concatenated.
     pub(super) fn into_points(self) -> Vec<f64> {
         self.points.into_iter().flat_map(|(_, point)| point).collect()
     }
@@ -55,7 +60,7 @@ impl Draw {
 impl Merge for Draw {
     fn merge(&mut self, right: Self) {
         self.points.extend(right.points);
-        // Stable: of equal keys the left one stays first.
+        // The sort is stable, so the left side wins ties.
         self.points.sort_by(|a, b| a.0.total_cmp(&b.0));
         self.points.truncate(self.most as usize);
     }
@@ -68,7 +73,8 @@ struct Points<'a> {
     width: usize,
 }
 
-/// The best `starts` sets of `k` centres among several tries, each point after point; `None` where there are fewer points of some weight.
+/// Returns the best `starts` sets of `k` concatenated centers from several k-means++ attempts. Returns `None` if fewer
+/// than `k` points have a positive weight.
 pub(super) fn centres(
     points: &[f64],
     weights: &[f64],
@@ -80,7 +86,8 @@ pub(super) fn centres(
     if weights.iter().filter(|weight| **weight > 0.0).count() < k {
         return None;
     }
-    // A slot that is 0 in all points changes no distance, and most slots of a few sparse rows are.
+    // Drop the features that are 0 in all points. They do not affect distances, and in a few sparse rows most features
+    // are 0.
     let is_used = |slot: &usize| *slot == 0 || points[*slot..].iter().step_by(width).any(|x| x.to_bits() != 0);
     let used: Vec<usize> = (0..width).filter(is_used).collect();
     let compact: Vec<f64> = points.chunks_exact(width).flat_map(|point| used.iter().map(|slot| point[*slot])).collect();
@@ -98,7 +105,7 @@ pub(super) fn centres(
     Some(found.into_iter().take(starts).map(|(_, centres)| expand(centres)).collect())
 }
 
-/// Moves each point that has a weight to its weighted sum divided by that.
+/// Sets each point that has a positive weight to its weighted sum divided by that weight.
 pub(super) fn move_to_means(points: &mut [f64], sums: &[f64], weights: &[f64], width: usize) {
     let each = points.chunks_exact_mut(width).zip(sums.chunks_exact(width)).zip(weights);
     for ((point, sum), weight) in each.filter(|(_, weight)| **weight > 0.0) {
@@ -111,7 +118,7 @@ impl Points<'_> {
         self.all.chunks_exact(self.width).zip(self.weights.iter().copied())
     }
 
-    /// Sum of weighted squared distances, and centres.
+    /// Runs k-means++ and a few Lloyd iterations. Returns the weighted sum of squared distances, and the centers.
     fn cluster(&self, k: usize, seed: u64, attempt: u64) -> (f64, Vec<f64>) {
         let mut centres = self.plus_plus(k, seed, attempt);
         let mut best = self.assign(&centres);
@@ -128,7 +135,8 @@ impl Points<'_> {
         (best.0, centres)
     }
 
-    /// Sum of weighted squared distances to the nearest centres, and for each of these the weighted sum and the weight of its points.
+    /// Returns the weighted sum of squared distances to the nearest centers, and for each center the weighted sum and
+    /// total weight of its points.
     fn assign(&self, centres: &[f64]) -> (f64, Vec<f64>, Vec<f64>) {
         let (mut total, mut sums, mut weights) = (0.0, vec![0.0; centres.len()], vec![0.0; centres.len() / self.width]);
         for (point, weight) in self.each() {
@@ -146,7 +154,8 @@ impl Points<'_> {
         (total, sums, weights)
     }
 
-    /// k-means++ (Arthur and Vassilvitskii, 2007), of a few points the one that helps most, as scikit-learn does.
+    /// Chooses `k` centers with greedy k-means++ (Arthur and Vassilvitskii, 2007). As in scikit-learn, each center is
+    /// the best of several sampled points.
     fn plus_plus(&self, k: usize, seed: u64, attempt: u64) -> Vec<f64> {
         let trials = 2 + math::ln(k as f64) as u32;
         let mut centres: Vec<f64> = Vec::with_capacity(k * self.width);
@@ -158,7 +167,8 @@ impl Points<'_> {
             let mut chosen: Option<(f64, usize, Vec<f64>)> = None;
             for trial in 0..if centre == 0 { 1 } else { trials } {
                 let mut left = stream.uniform(u128::from(trial)) * total;
-                // Rounding may leave a rest behind the last point: then it is that of the largest share.
+                // Rounding can leave a remainder after the last point. Fall back to the point with the largest sampling
+                // weight.
                 let place = (0..least.len()).find(|i| {
                     left -= share(*i);
                     left < 0.0

@@ -1,12 +1,13 @@
-//! Distances between centres and rows whose features are all sparse, in time proportional to the stored entries.
+//! Distances between centers and rows whose features are all sparse, in time proportional to the stored entries.
 //!
-//! The sums skip only zero terms, and keep the order of the slots. They have the same bits as those of the expanded rows.
+//! The sums skip only zero terms and keep the order of the features, so they are bit-for-bit identical to those of the
+//! expanded rows.
 
 use super::assign::Assigned;
 use super::points::{Centres, PointBlock, nearest, not_below_zero};
 use crate::kernels::{Design, LANES};
 
-/// Calls `with` as [`super::points::Space::each_block`] does. The origin of sparse slots is 0.
+/// The sparse counterpart of `FeatureSpace::for_each_block`. The origin of sparse features is 0.
 pub(super) fn each_block(
     design: &Design<'_>,
     centres: &Centres,
@@ -33,7 +34,7 @@ pub(super) fn each_block(
     }
 }
 
-/// Assigns each row to its nearest centre, and sums the rows of each cluster.
+/// Assigns each row to its nearest center, and sums the rows of each cluster.
 pub(super) fn assign(design: &Design<'_>, weights: Option<&[f64]>, centres: &[f64], origin: &[f64]) -> Assigned {
     let (width, packed) = (design.width, Centres::new(centres, origin));
     let mut out = Assigned { sse: 0.0, weights: vec![0.0; packed.count], sums: vec![0.0; centres.len()], far: Vec::new() };

@@ -1,4 +1,6 @@
-//! Probabilities that come true as often as they say.
+//! Probability calibration: isotonic regression and Platt scaling.
+//!
+//! A calibrated probability matches the observed frequency of the positive class.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,42 +10,42 @@ use crate::linalg::Symmetric;
 use crate::math::{ln, log1pexp, sigmoid};
 use crate::optimizer::{Newton, Status, Stop};
 
-/// How a calibration is found.
+/// The method used to fit a calibration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Method {
-    /// Any rising function (Zadrozny and Elkan 2002).
+    /// Isotonic regression, which fits any non-decreasing function (Zadrozny and Elkan 2002).
     Isotonic,
-    /// A logistic function of the log odds (Platt 1999).
+    /// Platt scaling, which fits a logistic function of the log odds (Platt 1999).
     Platt,
 }
 
-/// What becomes of a probability.
+/// A fitted mapping from raw to calibrated probabilities.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Calibration {
-    /// Straight lines through (before, after), ascending; level beyond the ends.
+    /// Linear interpolation between ascending (raw, calibrated) knots. The function is constant outside their range.
     Isotonic(Vec<(f64, f64)>),
-    /// The log odds become `intercept + slope ·` themselves.
+    /// The calibrated log odds are `intercept + slope * log_odds`.
     Platt {
-        /// Factor of the log odds.
+        /// The coefficient of the raw log odds.
         slope: f64,
-        /// Added then.
+        /// The constant term.
         intercept: f64,
     },
 }
 
-/// Of a probability clipped to [2⁻⁵², 1 − 2⁻⁵²].
+/// Returns the log odds of a probability, after clipping it to [2⁻⁵², 1 − 2⁻⁵²].
 fn log_odds(probability: f64) -> f64 {
     let p = probability.clamp(f64::EPSILON, 1.0 - f64::EPSILON);
     ln(p / (1.0 - p))
 }
 
 impl Calibration {
-    /// The calibration of these rows.
+    /// Fits a calibration on the scores of the validation rows.
     ///
     /// # Errors
-    /// They are of one class.
+    /// Returns an error if the rows do not contain both classes.
     pub fn fit(method: Method, scores: &Scores) -> Result<Self, LearnError> {
         let classes = scores.classes()?;
         Ok(match method {
@@ -52,7 +54,7 @@ impl Calibration {
         })
     }
 
-    /// The calibrated probability; NaN stays.
+    /// Returns the calibrated probability. NaN is returned unchanged.
     pub fn apply(&self, probability: f64) -> f64 {
         match self {
             _ if probability.is_nan() => probability,
@@ -65,12 +67,13 @@ impl Calibration {
         }
     }
 
+    /// Returns false for an isotonic calibration whose knots are empty or not sorted.
     pub(super) fn is_whole(&self) -> bool {
         !matches!(self, Self::Isotonic(knots) if knots.is_empty() || !knots.is_sorted())
     }
 }
 
-/// Pools neighbours whose shares of positive rows do not rise (Ayer et al. 1955).
+/// Fits an isotonic regression with the pool-adjacent-violators algorithm (Ayer et al. 1955).
 fn isotonic(scores: &Scores) -> Calibration {
     let share = |cell: &Cell| cell.positive / (cell.positive + cell.negative);
     let mut pools: Vec<Cell> = Vec::new();
@@ -87,7 +90,8 @@ fn isotonic(scores: &Scores) -> Calibration {
     Calibration::Isotonic(knots)
 }
 
-/// A logistic regression on targets that keep a little away from 0 and 1, so that classes which are apart have an optimum.
+/// Fits Platt scaling by logistic regression. The targets are smoothed away from 0 and 1, so that an optimum exists
+/// even if the classes are separable.
 fn platt(scores: &Scores, (positive, negative): (f64, f64)) -> Calibration {
     let (high, low, all) = ((positive + 1.0) / (positive + 2.0), 1.0 / (negative + 2.0), positive + negative);
     let start = vec![ln((positive + 1.0) / (negative + 1.0)), 0.0];

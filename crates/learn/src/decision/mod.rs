@@ -1,5 +1,7 @@
-//! From the probabilities of two classes to decisions: `scores` sums up rows that a model has not seen, `calibration` and `threshold`
-//! are chosen from that, and a [`DecidedModel`] keeps both, so that every prediction uses them.
+//! Probability calibration and decision thresholds for binary classifiers.
+//!
+//! `scores` summarizes the predicted probabilities of the validation rows. `calibration` and `threshold` are fitted on
+//! that summary. A [`DecidedModel`] stores both with the model, so that every prediction applies them.
 
 pub mod calibration;
 pub mod scores;
@@ -17,22 +19,22 @@ use crate::model::{Kind, Model, Score, Task};
 use crate::shard::{EncodedShard, Schema};
 use crate::trees::importance::Importance;
 
-/// The threshold that nobody chose.
+/// The decision threshold of a model that has no tuned threshold.
 pub const EVEN: f64 = 0.5;
 
-/// A model of two classes with what was chosen after its training.
+/// A binary classifier with the calibration and decision threshold that were chosen after training.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DecidedModel {
-    /// As it was trained.
+    /// The underlying trained model.
     pub model: Box<Model>,
-    /// What becomes of its probabilities.
+    /// The calibration that is applied to the model's probabilities, if any.
     pub calibration: Option<Calibration>,
-    /// The calibrated probability from which a row is predicted positive.
+    /// A row is predicted positive if its calibrated probability is at least this value.
     pub threshold: f64,
 }
 
-/// A model with this calibration and threshold in the place of its own.
+/// Returns a copy of `model` with the given calibration and threshold, replacing any that it already has.
 pub fn decided(model: &Model, calibration: Option<Calibration>, threshold: f64) -> Model {
     let model = model.bare().clone();
     if calibration.is_none() && threshold == EVEN {
@@ -41,6 +43,7 @@ pub fn decided(model: &Model, calibration: Option<Calibration>, threshold: f64) 
     Model::Decided(DecidedModel { model: Box::new(model), calibration, threshold })
 }
 
+/// A scorer that calibrates the probabilities of another scorer.
 struct Calibrated(Box<dyn Score>, Calibration);
 
 impl Score for Calibrated {
@@ -61,7 +64,7 @@ impl Kind for DecidedModel {
 
     fn check(&self, schema: &Schema) -> Result<(), LearnError> {
         if self.model.task() != Task::Binary || self.calibration.as_ref().is_some_and(|calibration| !calibration.is_whole()) {
-            return Err(LearnError::Data("the model is damaged: its threshold or calibration does not fit it".into()));
+            return Err(LearnError::Data("the model is corrupt: its threshold or calibration is not valid for this model".into()));
         }
         self.model.check(schema)
     }

@@ -1,5 +1,7 @@
-//! `scores`: the rows of two classes by their probability, in one pass. Every distinct probability has a cell of its own while they are
-//! few; beyond that neighbours share one. Those of several folds merge.
+//! Score distribution: the `scores` pass counts the validation rows of each class by predicted probability.
+//!
+//! Each distinct probability has its own bin, up to `MAX_BINS`. Beyond that, adjacent probabilities share a bin. The
+//! results of several cross-validation folds can be merged.
 
 use std::ops::AddAssign;
 
@@ -14,19 +16,20 @@ use crate::shard::{EncodedShard, Schema, Segment};
 use crate::statistics::order::key;
 use crate::statistics::{Once, Runs, SinglePass, merge_runs, params, runs_of_sorted};
 
-/// Name in the registry.
+/// The name of this pass in the program registry.
 pub const NAME: &str = "scores";
-/// Most cells.
+/// The maximum number of bins.
 const MOST_CELLS: usize = 1 << 14;
 
-/// Rows whose probabilities are the same or near.
+/// The rows with equal or adjacent probabilities: their smallest and largest probability, and the weight of each class.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Cell {
     pub least: f64,
     pub most: f64,
     pub positive: f64,
     pub negative: f64,
-    /// Each term if these rows are predicted negative, and if positive.
+    /// For each term of a custom metric, its total if these rows are predicted negative and if they are predicted
+    /// positive.
     pub terms: Vec<[Total; 2]>,
 }
 
@@ -39,25 +42,26 @@ impl AddAssign for Cell {
     }
 }
 
-/// The result of `scores`.
+/// The result of the `scores` pass: class weights binned by predicted probability.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Scores {
-    /// Rows that were met.
+    /// The number of rows seen.
     pub rows: u64,
-    /// Those without probability, class or weight.
+    /// The number of rows without a valid probability, class or weight.
     unfit: u64,
-    /// Last bits of the odds that do not tell cells apart. Odds are as fine near 1 as near 0.
+    /// The number of low bits dropped from the bin keys. Keys are derived from the odds, which have the same resolution
+    /// near 1 as near 0.
     dropped: u32,
     cells: Runs<u64, Cell>,
 }
 
 impl Scores {
-    /// By rising probability.
+    /// Returns the bins in ascending order of probability.
     pub(super) fn cells(&self) -> impl DoubleEndedIterator<Item = &Cell> {
         self.cells.iter().map(|(_, cell)| cell)
     }
 
-    /// Weights of the positive and the negative rows; both classes must have some.
+    /// Returns the total weights of the positive and the negative rows, or an error if either is zero.
     pub(super) fn classes(&self) -> Result<(f64, f64), LearnError> {
         let (positive, negative) = self.cells().fold((0.0, 0.0), |(yes, no), cell| (yes + cell.positive, no + cell.negative));
         if positive > 0.0 && negative > 0.0 {
@@ -65,10 +69,11 @@ impl Scores {
         }
         let rows = self.rows;
         Err(LearnError::Data(format!(
-            "the {rows} validation rows are not of both classes: take more, or `split: {{by: stratified}}`"
+            "the {rows} validation rows do not contain both classes: use more validation rows, or set `split: {{by: stratified}}`"
         )))
     }
 
+    /// Drops `bits` more low bits from the keys and merges the bins whose keys become equal.
     fn drop_bits(&mut self, bits: u32) {
         if bits > 0 {
             self.dropped += bits;
@@ -76,6 +81,7 @@ impl Scores {
         }
     }
 
+    /// Drops as few key bits as are needed to leave at most `MAX_BINS` bins.
     fn bound(&mut self) {
         let is_enough = |bits: &u32| self.cells.chunk_by(|a, b| a.0 >> bits == b.0 >> bits).count() <= MOST_CELLS;
         self.drop_bits((0..u64::BITS).find(is_enough).unwrap_or(0));
@@ -84,6 +90,7 @@ impl Scores {
 
 impl Merge for Scores {
     fn merge(&mut self, mut right: Self) {
+        // Bring both sides to the same resolution first.
         self.drop_bits(right.dropped.saturating_sub(self.dropped));
         right.drop_bits(self.dropped - right.dropped);
         self.rows += right.rows;
@@ -149,23 +156,25 @@ impl SinglePass for Pass {
         let is_finite =
             |cell: &Cell| (cell.positive + cell.negative).is_finite() && cell.terms.iter().flatten().all(Total::is_finite);
         if !total.cells().all(is_finite) {
-            return Err(LearnError::Data("a weight or a measure of validation rows is infinite: divide by NULLIF(…, 0)".into()));
+            return Err(LearnError::Data("a weight or a custom metric is infinite on the validation rows: guard divisions with NULLIF(…, 0)".into()));
         }
         Ok(total)
     }
 }
 
-/// `scores` of the validation rows with its parameters checked: `model` (as JSON), how many of the first columns are its `features`, and
-/// the columns of `terms` ([`crate::metrics::formula::Measures`]).
+/// Validates the parameters and builds the `scores` pass over the validation rows.
+///
+/// The parameters are `model` (as JSON), `features` (the number of leading columns that are features) and `terms` (the
+/// columns of the custom metric terms, see [`crate::metrics::formula::CustomMetrics`]).
 ///
 /// # Errors
-/// The model is not one of two classes over these features.
+/// Returns an error if the model is not a binary classifier over these features.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     let Params { model, features, terms } = params(spec)?;
     let features = Schema { features: spec.schema.features.iter().take(features).cloned().collect(), ..spec.schema.clone() };
     model.check(&features)?;
     if model.task() != Task::Binary {
-        return Err(LearnError::param(NAME, "it needs a model of two classes"));
+        return Err(LearnError::param(NAME, "the model must be a binary classifier"));
     }
     Ok(Box::new(Erased(Once(Pass { model: model.open(&features), features, terms }))))
 }

@@ -1,4 +1,6 @@
-//! The probability from which a row is predicted positive, chosen among all that tell rows apart.
+//! Decision threshold tuning for binary classifiers.
+//!
+//! Every threshold between two adjacent bins of the validation scores is evaluated, and the best one is chosen.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,64 +10,66 @@ use crate::metrics::formula::{Formula, Total};
 use crate::metrics::{Decisions, Metric};
 use crate::task::Task;
 
-/// How a threshold is chosen. Of equally good ones it is the highest.
+/// The criterion for choosing a decision threshold. If several thresholds are equally good, the highest wins.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Threshold {
-    /// This one.
+    /// Use this fixed threshold.
     At(f64),
-    /// Where a metric or a measure of one's own is greatest.
+    /// Maximize a built-in or custom metric.
     Maximize(String),
-    /// Where it is least.
+    /// Minimize a built-in or custom metric.
     Minimize(String),
-    /// The greatest recall with at least this precision.
+    /// Maximize recall, subject to this minimum precision.
     Precision(f64),
-    /// The greatest precision with at least this recall.
+    /// Maximize precision, subject to this minimum recall.
     Recall(f64),
-    /// Where errors cost least.
+    /// Minimize the total cost of misclassifications.
     Costs {
-        /// Of a negative row that is predicted positive.
+        /// The cost of predicting a negative row as positive.
         false_positive: f64,
-        /// Of a positive row that is predicted negative.
+        /// The cost of predicting a positive row as negative.
         false_negative: f64,
     },
 }
 
-/// A threshold with what it gives on the rows that chose it.
+/// A chosen threshold, with its precision and recall on the rows that it was tuned on.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Chosen {
-    /// Half way between the lowest probability that is positive and the highest that is not.
+    /// The midpoint between the lowest probability that is predicted positive and the highest that is predicted
+    /// negative.
     pub threshold: f64,
-    /// None where no row is predicted positive.
+    /// `None` if no row is predicted positive.
     pub precision: Option<f64>,
-    /// Share of the positive rows that are found.
+    /// The fraction of positive rows that are predicted positive.
     pub recall: Option<f64>,
 }
 
 impl Threshold {
-    /// The metric or measure that decides, if one does.
+    /// Returns the name of the metric to optimize, if the criterion has one.
     pub fn metric(&self) -> Option<&String> {
         if let Self::Maximize(name) | Self::Minimize(name) = self { Some(name) } else { None }
     }
 
-    /// For people.
+    /// Describes the criterion for display to users.
     pub fn words(&self) -> String {
         match self {
-            Self::At(_) => "as the job says".to_owned(),
-            Self::Maximize(name) => format!("the greatest {name}"),
-            Self::Minimize(name) => format!("the least {name}"),
-            Self::Precision(least) => format!("the greatest recall at a precision of {least}"),
-            Self::Recall(least) => format!("the greatest precision at a recall of {least}"),
+            Self::At(_) => "as specified in the job".to_owned(),
+            Self::Maximize(name) => format!("the highest {name}"),
+            Self::Minimize(name) => format!("the lowest {name}"),
+            Self::Precision(least) => format!("the highest recall at a precision of {least}"),
+            Self::Recall(least) => format!("the highest precision at a recall of {least}"),
             Self::Costs { false_positive, false_negative } => {
-                format!("the least costs, {false_positive} a false positive and {false_negative} a false negative")
+                format!("the lowest cost, at {false_positive} per false positive and {false_negative} per false negative")
             }
         }
     }
 
-    /// Chooses by these rows; `own` is the measure that it names, over their terms.
+    /// Chooses the best threshold for `scores`. `custom` is the formula of the metric, if the criterion names a custom
+    /// metric.
     ///
     /// # Errors
-    /// The rows are of one class, or no threshold gives what is asked.
+    /// Returns an error if the rows do not contain both classes, or if no threshold satisfies the criterion.
     pub fn choose(&self, scores: &Scores, own: Option<&Formula>) -> Result<Chosen, LearnError> {
         if let Self::At(threshold) = self {
             return Ok(Chosen { threshold: *threshold, precision: None, recall: None });
@@ -75,6 +79,7 @@ impl Threshold {
         each_threshold(scores, |threshold, decisions, totals| {
             let (precision, recall) = (decisions.precision().ok(), decisions.recall().ok());
             let value = || own.map(|own| own.value(totals)).or_else(|| known.map(|of| of(decisions)))?.ok();
+            // Higher is better. `None` means that this threshold is not eligible.
             let worth = match self {
                 Self::At(_) => None,
                 Self::Maximize(_) => value(),
@@ -93,24 +98,26 @@ impl Threshold {
         best.map(|(_, chosen)| chosen).ok_or_else(|| {
             LearnError::Data(match self {
                 Self::Precision(least) => {
-                    format!("no threshold has a precision of {least}: the greatest is {most_precise:.4}; ask for less")
+                    format!("no threshold reaches a precision of {least}: the highest is {most_precise:.4}; lower the required precision")
                 }
-                _ => format!("no threshold gives {}: it has no value at any", self.words()),
+                _ => format!("cannot find the threshold with {}: the metric is undefined at every threshold", self.words()),
             })
         })
     }
 }
 
-/// Calls `with` for every threshold from the highest down, with its decisions and the totals of the terms.
+/// Calls `visit` for every candidate threshold in descending order, with its confusion counts and the totals of the
+/// custom metric terms.
 fn each_threshold(scores: &Scores, mut with: impl FnMut(f64, &Decisions, &[Total])) -> Result<(), LearnError> {
     scores.classes()?;
     let cells: Vec<&Cell> = scores.cells().rev().collect();
-    // In the order in which they are met, so that the last recall is 1 to the bit.
+    // Sum in the same order as the loop below, so that the final recall is exactly 1.
     let (positive, negative) = cells.iter().fold((0.0, 0.0), |(yes, no), cell| (yes + cell.positive, no + cell.negative));
     let add = |totals: &mut [Total], cell: &Cell, side: usize| {
         totals.iter_mut().zip(&cell.terms).for_each(|(all, own)| all.merge(own[side]))
     };
     let mut above = vec![Total::default(); cells[0].terms.len()];
+    // `below[i]` holds the term totals of the `i` lowest bins, predicted negative.
     let mut below = vec![above.clone()];
     for (at, cell) in cells.iter().rev().enumerate() {
         below.push(below[at].clone());

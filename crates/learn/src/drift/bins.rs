@@ -1,7 +1,8 @@
-//! The bins of the PSI and the Jensen-Shannon distance. A bin is a pair of row counts: in training, and in the new rows.
+//! Binning for the population stability index (PSI) and the Jensen-Shannon distance.
 //!
-//! Frequent values have a bin each. The other values are pooled into up to ten bins with equal shares of their training
-//! rows. Categories that training did not see have one more bin.
+//! A bin is a pair of row counts: one for the training rows and one for the new rows. Each frequent value has its own
+//! bin. The other values are pooled into up to ten bins with equal shares of their training rows. Categories that were
+//! not seen in training have one more bin.
 
 use super::{Cells, Grid, Reference};
 

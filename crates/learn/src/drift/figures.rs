@@ -1,28 +1,32 @@
-//! What is said of a column's new rows beside those of training: a figure is a line of [`FIGURES`].
+//! Drift metrics: PSI, Jensen-Shannon distance, Kolmogorov-Smirnov statistic, Wasserstein distance and simple
+//! statistics.
+//!
+//! Each metric compares the new rows of a column with its training rows, and is one entry of [`DRIFT_METRICS`].
 
 use super::bins::bin_counts;
 use super::{Cells, Grid, Reference};
 use crate::distributions::kolmogorov_above;
 use crate::math::{exp, ln};
 
-/// The share that an empty bin is taken to have in the PSI.
+/// The proportion that the PSI assumes for an empty bin, to avoid the logarithm of zero.
 const EMPTY: f64 = 1e-4;
 
-/// A figure of a column.
+/// The definition of a drift metric of one column.
 pub struct Figure {
-    /// Name in limits and results.
+    /// The name used in thresholds and results.
     pub name: &'static str,
-    /// What others call it.
+    /// The names that other tools use for this metric.
     pub same: &'static [&'static str],
-    /// Its value, if the column has one.
+    /// Computes the metric. Returns `None` if it is not defined for the column.
     pub of: fn(&Pair<'_>) -> Option<f64>,
-    /// Of a distance from training: how likely rows of the same source differ so much, at most.
+    /// For metrics that measure a distance from training: computes an upper bound on the probability that a sample from
+    /// the same distribution differs at least as much.
     pub chance: Option<fn(&Pair<'_>) -> f64>,
 }
 
 const OF_VALUES: Option<fn(&Pair<'_>) -> f64> = Some(|pair| pair.chance_of_values());
 
-/// All figures.
+/// All drift metrics.
 #[rustfmt::skip]
 pub const FIGURES: &[Figure] = &[
     Figure { name: "psi", same: &[], of: |pair| pair.psi(), chance: OF_VALUES },
@@ -37,23 +41,23 @@ pub const FIGURES: &[Figure] = &[
     Figure { name: "max", same: &[], of: |pair| Some(pair.now.range?[1]), chance: None },
 ];
 
-/// The figure of a name, ours or another tool's.
+/// Looks up a drift metric by its name or an alias.
 pub fn called(name: &str) -> Option<&'static Figure> {
     FIGURES.iter().find(|figure| figure.name == name || figure.same.contains(&name))
 }
 
-/// A column then and now.
+/// The training distribution and the current distribution of one column.
 pub struct Pair<'a> {
-    /// In training.
+    /// The distribution of the training rows.
     pub then: &'a Reference,
-    /// New rows with a value, in the same grid.
+    /// The cell counts of the new rows that have a value, on the grid of the reference.
     pub now: &'a Cells,
-    /// All new rows.
+    /// The number of new rows, including those with a missing value.
     pub rows: u64,
 }
 
 impl Pair<'_> {
-    /// Rows with a value then and now, if both have some.
+    /// Returns the numbers of training rows and new rows that have a value, or `None` if either is zero.
     fn totals(&self) -> Option<[f64; 2]> {
         let totals = [self.then.spread.cells.total(), self.now.total()];
         (!totals.contains(&0)).then(|| totals.map(|rows| rows as f64))
@@ -64,18 +68,19 @@ impl Pair<'_> {
         Some(edges)
     }
 
-    /// Rows of each cell, then and now.
+    /// Returns the (training, new) row counts of each cell.
     fn cells(&self) -> impl Iterator<Item = [u64; 2]> {
         self.then.spread.cells.rows.iter().zip(&self.now.rows).map(|(then, now)| [*then, *now])
     }
 
-    /// A sum over the shares of the bins.
+    /// Sums `term(p, q)` over the bins, where `p` and `q` are a bin's proportions of the training rows and the new
+    /// rows.
     fn over_bins(&self, term: impl Fn(f64, f64) -> f64) -> Option<f64> {
         let [n, m] = self.totals()?;
         Some(bin_counts(self.then, self.now).iter().fold(0.0, |sum, [then, now]| sum + term(*then as f64 / n, *now as f64 / m)))
     }
 
-    /// Population stability index: Σ (q − p) ln(q / p).
+    /// Returns the population stability index: Σ (q − p) ln(q / p).
     fn psi(&self) -> Option<f64> {
         self.over_bins(|p, q| {
             let [p, q] = [p, q].map(|share| if share > 0.0 { share } else { EMPTY });
@@ -83,12 +88,14 @@ impl Pair<'_> {
         })
     }
 
-    /// `scipy.spatial.distance.jensenshannon` of the bins: from 0 to √ln 2.
+    /// Returns the Jensen-Shannon distance of the bins, as in `scipy.spatial.distance.jensenshannon`. It ranges from 0
+    /// to √ln 2.
     fn jensen_shannon(&self) -> Option<f64> {
         Some((self.over_bins(|p, q| entropy(p, (p + q) / 2.0) + entropy(q, (p + q) / 2.0))? / 2.0).max(0.0).sqrt())
     }
 
-    /// The statistic of `scipy.stats.ks_2samp`; it falls short by no more than the share of training rows in one gap.
+    /// Returns the Kolmogorov-Smirnov statistic, as in `scipy.stats.ks_2samp`. Binning underestimates it by at most the
+    /// proportion of training rows in one gap between edges.
     fn ks(&self) -> Option<f64> {
         let ([n, m], mut below) = (self.edges().and(self.totals())?, [0, 0]);
         Some(self.cells().fold(0.0, |most: f64, [then, now]| {
@@ -97,8 +104,11 @@ impl Pair<'_> {
         }))
     }
 
-    /// `scipy.stats.wasserstein_distance`, in standard deviations of training. The area under a distribution function within a
-    /// gap follows from its rows and their sum, so that it is exact but for gaps in which the two functions cross.
+    /// Returns the Wasserstein distance, as in `scipy.stats.wasserstein_distance`, in units of the training standard
+    /// deviation.
+    ///
+    /// The area under a distribution function within a gap follows from the count and the sum of the gap's values. The
+    /// result is therefore exact, except for gaps in which the two distribution functions cross.
     fn wasserstein(&self) -> Option<f64> {
         let (edges, [n, m], then) = (self.edges()?, self.totals()?, &self.then.spread.cells);
         let apart = |cell: usize| then.rows[cell] as f64 / n - self.now.rows[cell] as f64 / m;
@@ -108,10 +118,11 @@ impl Pair<'_> {
             area += (ahead * (edge - last) + area_to(edge, gap)).abs();
             (ahead, last) = (ahead + apart(2 * gap) + apart(2 * gap + 1), edge);
         }
-        // A constant has no deviation to be measured by.
+        // A constant column has a standard deviation of 0, so its distance is not scaled.
         Some((area + area_to(last, edges.len()).abs()) / self.then.deviation.filter(|deviation| *deviation > 0.0).unwrap_or(1.0))
     }
 
+    /// Returns the fraction of new rows whose category was not seen in training.
     fn unseen(&self) -> Option<f64> {
         self.then.knows_all.then(|| self.then.spread.grid.beside(self.now) as f64 / self.rows as f64)
     }
@@ -122,6 +133,7 @@ impl Pair<'_> {
         self.now.range.map(|_| sum / self.now.total() as f64)
     }
 
+    /// Returns the fraction of missing values in the training rows and in the new rows.
     fn null_shares(&self) -> [f64; 2] {
         [self.then.missing as f64 / self.then.rows as f64, (self.rows - self.now.total()) as f64 / self.rows as f64]
     }
@@ -130,7 +142,9 @@ impl Pair<'_> {
         chance([self.then.missing, self.rows - self.now.total()], [self.then.rows as f64, self.rows as f64])
     }
 
-    /// The bin that differs most, and Kolmogorov's test, joined by Bonferroni's bound. Without any value the nulls decide.
+    /// Returns a p-value for the shift in the distribution. It combines the test of the most different bin and the
+    /// Kolmogorov-Smirnov test with the Bonferroni correction. If either side has no values, the null fractions are
+    /// tested instead.
     fn chance_of_values(&self) -> f64 {
         let Some([n, m]) = self.totals() else { return self.chance_of_nulls() };
         let bins = bin_counts(self.then, self.now);
@@ -139,13 +153,16 @@ impl Pair<'_> {
     }
 }
 
-/// p ln(p / q).
+/// Returns p ln(p / q), or 0 if p is 0.
 fn entropy(p: f64, q: f64) -> f64 {
     if p > 0.0 { p * ln(p / q) } else { 0.0 }
 }
 
-/// How likely two samples of one source have shares so far apart: 2 exp(−G / 2) with the G of their 2 × 2 table, a bound of
-/// Chernoff's kind. Unlike χ² it does not cry out at a rare category among few rows.
+/// Returns an upper bound on the probability that two samples from the same distribution have proportions this
+/// different.
+///
+/// This is the Chernoff-type bound 2 exp(−G / 2), where G is the G-test statistic of the 2-by-2 table. Unlike the χ²
+/// test, it does not raise false alarms for a rare category in a small sample.
 fn chance(hits: [u64; 2], rows: [f64; 2]) -> f64 {
     let share = (hits[0] + hits[1]) as f64 / (rows[0] + rows[1]);
     let of = |hits: f64, rows: f64| entropy(hits, rows * share) + entropy(rows - hits, rows * (1.0 - share));

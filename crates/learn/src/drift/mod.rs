@@ -1,5 +1,7 @@
-//! Whether new rows look like those that a model was trained on. Training leaves a [`Spread`] of each column; new rows are
-//! counted into the same cells while they are scored, and every figure follows from the two counts.
+//! Data drift detection: compares scored rows with the rows that a model was trained on.
+//!
+//! Training stores a histogram ([`ColumnDistribution`]) of each column. New rows are counted into the same cells while
+//! they are scored, and every drift metric is computed from the two sets of counts.
 
 mod bins;
 mod figures;
@@ -15,28 +17,28 @@ pub use spread::{Cells, Grid, Spread};
 use crate::algorithm::Merge;
 use crate::statistics::profile::ColumnProfile;
 
-/// Values of a column that are counted as slices: the first ones in byte order.
+/// The maximum number of values of a slice column that are tracked. The first values in byte order are retained.
 pub const MOST_SLICES: usize = 256;
 
-/// A column as it was in training.
+/// The reference distribution of a column, taken from the training rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Reference {
-    /// Name among the prepared columns, or among those that scoring gives.
+    /// The name of the prepared column or scoring output column.
     pub name: String,
-    /// Where its values lay.
+    /// The histogram of the training values.
     pub spread: Spread,
-    /// Training rows.
+    /// The number of training rows.
     pub rows: u64,
-    /// Those without a finite value.
+    /// The number of training rows without a finite value.
     pub missing: u64,
-    /// Standard deviation (ddof 0) of numbers.
+    /// The standard deviation (ddof 0), for numeric columns.
     pub deviation: Option<f64>,
-    /// It holds categories, and the grid has every one that training saw.
+    /// True if the column is categorical and the grid lists every category seen in training.
     pub knows_all: bool,
 }
 
 impl Reference {
-    /// Of a profiled column; `is_code`: its numbers are categories.
+    /// Builds the reference from a column profile. `is_code` is true if the column's numbers are category codes.
     pub fn of(column: &ColumnProfile, is_code: bool) -> Self {
         let (spread, numbers) = (column.spread.clone().unwrap_or_else(|| Spread::of_summary(column)), column.numbers.as_ref());
         Self {
@@ -50,53 +52,53 @@ impl Reference {
     }
 }
 
-/// What is counted while rows are scored.
+/// The columns that are monitored for drift during scoring.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Watch {
-    /// Prepared columns that the model reads.
+    /// The prepared columns that the model reads.
     pub inputs: Vec<Reference>,
-    /// Columns that scoring gives.
+    /// The output columns of scoring.
     pub outputs: Vec<Reference>,
-    /// Prepared columns, for each value of which predictions are summed up.
+    /// The prepared columns by whose values the predictions are aggregated.
     pub slices: Vec<String>,
 }
 
 impl Watch {
-    /// Inputs, then outputs.
+    /// Returns the input columns followed by the output columns.
     pub fn columns(&self) -> impl Iterator<Item = &Reference> {
         self.inputs.iter().chain(&self.outputs)
     }
 
-    /// The count of no rows.
+    /// Returns empty counts for these columns.
     pub fn tally(&self) -> Tally {
         Tally { rows: 0, columns: self.columns().map(|column| column.spread.grid.cells()).collect(), slices: BTreeMap::new() }
     }
 }
 
-/// What was counted.
+/// The histograms and per-slice totals of the scored rows.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Tally {
-    /// Rows that were scored.
+    /// The number of scored rows.
     pub rows: u64,
-    /// In the order of [`Watch::columns`].
+    /// The cell counts of each column, in the order of [`DriftSpec::columns`].
     pub columns: Vec<Cells>,
-    /// By column and value; one more than [`MOST_SLICES`] values say that there are too many.
+    /// The totals by column and value. A column with [`MAX_DRIFT_SLICES`] + 1 entries has too many distinct values.
     pub slices: BTreeMap<String, BTreeMap<String, Slice>>,
 }
 
-/// Predictions for the rows that share a value.
+/// Aggregated predictions of the rows that have the same value in a slice column.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Slice {
-    /// Rows with a prediction.
+    /// The number of rows with a prediction.
     pub rows: u64,
-    /// Those predicted positive, of two classes.
+    /// The number of rows predicted positive (binary classification only).
     pub selected: u64,
-    /// Sum of their probabilities, or of predicted numbers.
+    /// The sum of the predicted probabilities or predicted values.
     pub sum: f64,
 }
 
 impl Tally {
-    /// Adds to a slice.
+    /// Adds `more` to the slice in which `column` equals `value`.
     pub fn add(&mut self, column: &str, value: String, more: Slice) {
         let slices = self.slices.entry(column.to_owned()).or_default();
         let slice = slices.entry(value).or_default();

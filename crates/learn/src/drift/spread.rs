@@ -1,47 +1,49 @@
-//! Where the values of a column lie: a grid that training draws, and rows counted into its cells.
+//! Column histograms for drift detection: a grid of cells that is fixed at training time, and the row counts of its
+//! cells.
 
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::Merge;
 use crate::statistics::profile::{ColumnProfile, PROBABILITIES, Value};
 
-/// What tells cells apart.
+/// The cell boundaries of a histogram.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Grid {
-    /// Ascending numbers. Cell 2i + 1 is edge i itself, cell 2i the gap below it; the last one lies above all.
+    /// Ascending edges of a numeric column. Cell 2i + 1 holds the values equal to edge i, and cell 2i the gap below it.
+    /// The last cell holds the values above all edges.
     Edges(Vec<f64>),
-    /// Texts in byte order, a cell each; the last cell is all others.
+    /// Strings in byte order, with one cell each. The last cell holds all other strings.
     Texts(Vec<String>),
 }
 
-/// Rows with a value, by cell.
+/// The counts of the non-missing values in each cell of a grid.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Cells {
-    /// Rows of each cell.
+    /// The number of rows in each cell.
     pub rows: Vec<u64>,
-    /// Sum of the numbers in each gap.
+    /// The sum of the values in each gap between edges.
     pub sums: Vec<f64>,
-    /// Smallest and largest number.
+    /// The minimum and the maximum of a numeric column.
     pub range: Option<[f64; 2]>,
 }
 
-/// A grid, and the training rows in it.
+/// The histogram of a column's training rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Spread {
-    /// The cells.
+    /// The cell boundaries.
     pub grid: Grid,
-    /// What lies in them.
+    /// The counts of the training rows in each cell.
     pub cells: Cells,
 }
 
-/// Sums stay numbers that JSON can hold.
+/// Clamps a sum to the finite range, because JSON cannot represent infinity.
 pub(super) fn finite(sum: f64) -> f64 {
     sum.clamp(f64::MIN, f64::MAX)
 }
 
 impl Grid {
-    /// Its cells, empty.
+    /// Returns zeroed counts for this grid.
     pub fn cells(&self) -> Cells {
         match self {
             Grid::Edges(edges) => Cells { rows: vec![0; 2 * edges.len() + 1], sums: vec![0.0; edges.len() + 1], range: None },
@@ -49,7 +51,7 @@ impl Grid {
         }
     }
 
-    /// Rows with a value that the grid does not name.
+    /// Returns the number of rows whose value is not one of the grid's edges or strings.
     pub fn beside(&self, cells: &Cells) -> u64 {
         match self {
             Grid::Edges(_) => cells.rows.iter().step_by(2).sum(),
@@ -59,7 +61,7 @@ impl Grid {
 }
 
 impl Cells {
-    /// Counts rows of a number; one that is not finite is missing.
+    /// Counts `rows` occurrences of a number. Non-finite values are missing and are not counted.
     #[inline]
     pub fn add_number(&mut self, edges: &[f64], value: f64, rows: u64) {
         if !value.is_finite() {
@@ -74,12 +76,12 @@ impl Cells {
         self.reach(value);
     }
 
-    /// Counts rows of a text.
+    /// Counts `rows` occurrences of a string.
     pub fn add_text(&mut self, texts: &[String], value: &[u8], rows: u64) {
         self.rows[texts.binary_search_by(|text| text.as_bytes().cmp(value)).unwrap_or(texts.len())] += rows;
     }
 
-    /// Rows of all cells.
+    /// Returns the total number of rows in all cells.
     pub fn total(&self) -> u64 {
         self.rows.iter().sum()
     }
@@ -100,7 +102,10 @@ impl Merge for Cells {
 }
 
 impl Spread {
-    /// Of ascending numbers with their rows. Up to `most` are all edges; of more the smallest and `most` quantiles are.
+    /// Builds a histogram from ascending (value, row count) pairs.
+    ///
+    /// If there are at most `max_edges` distinct values, each becomes an edge. Otherwise the edges are the minimum and
+    /// `max_edges` quantiles.
     pub fn of_numbers(runs: &[(f64, u64)], most: u64) -> Self {
         let (total, mut below) = (runs.iter().map(|(_, rows)| rows).sum::<u64>(), 0);
         let mut edges = Vec::new();
@@ -114,7 +119,7 @@ impl Spread {
         Self::counted(edges, runs)
     }
 
-    /// Of texts with their rows; the `most` frequent ones get cells.
+    /// Builds a histogram from (string, row count) pairs. The `max_strings` most frequent strings get their own cells.
     pub fn of_texts(runs: &[(Vec<u8>, u64)], most: u64) -> Self {
         let mut frequent: Vec<_> = runs.iter().collect();
         frequent.sort_by_key(|(_, rows)| std::cmp::Reverse(*rows));
@@ -132,8 +137,8 @@ impl Spread {
         Self { grid: Grid::Edges(edges), cells }
     }
 
-    /// What frequent values and quantiles say, for a profile that has no spread of its own. Where not all values are listed,
-    /// shares are known to a twentieth.
+    /// Approximates the histogram from the frequent values and quantiles of a profile that stores no histogram. If the
+    /// profile does not list all values, the proportions are accurate to 5%.
     pub(super) fn of_summary(column: &ColumnProfile) -> Self {
         let (mut numbers, mut texts) = (Vec::new(), Vec::new());
         for frequent in &column.top {
@@ -155,7 +160,8 @@ impl Spread {
         let mut edges = summary.quantiles.clone();
         edges.dedup();
         let mut spread = Self::counted(edges.clone(), &numbers);
-        // Rows that are not listed fill up what each quantile lacks, in the gap below it.
+        // Assign the unlisted rows to the gap below each quantile, until the cumulative count matches the quantile's
+        // probability.
         let mut left = unlisted;
         for (quantile, probability) in summary.quantiles.iter().zip(PROBABILITIES) {
             let gap = edges.partition_point(|edge| edge < quantile);

@@ -1,4 +1,7 @@
-//! Partial dependence: the mean prediction for some rows if all had the same value of a feature. Source: Friedman (2001), section 8.2.
+//! Partial dependence: the mean prediction over a sample of rows when one feature is set to the same value in every
+//! row.
+//!
+//! Source: Friedman (2001), section 8.2.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -7,21 +10,23 @@ use crate::model::Score;
 use crate::shard::{Column, EncodedShard, FeatureKind, Schema};
 use crate::statistics::compensated::Compensated;
 
-/// Values of a feature that are tried, at most.
+/// The maximum number of feature values to evaluate.
 const POINTS: usize = 19;
 
-/// How predictions depend on one feature.
+/// The partial dependence of the predictions on one feature.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Dependence {
-    /// Its name.
+    /// The name of the feature.
     pub feature: String,
-    /// Of numbers all values, or every twentieth quantile; of categories the most frequent, the first one most.
+    /// The evaluated values. For a numeric feature, all distinct values or the quantiles in steps of 5%. For a
+    /// categorical feature, the most frequent categories in descending order of frequency.
     pub values: Vec<Value>,
-    /// For each output of the model the mean at each value; none where a row has no prediction.
+    /// For each model output, the mean prediction at each value. `None` if any row has no prediction.
     pub means: Vec<Vec<Option<f64>>>,
 }
 
-/// The dependence of a model's `outputs` on a feature over these rows, which follow the schema; none of a sparse one.
+/// Computes the partial dependence of the model's `outputs` outputs on a feature. `rows` must match `schema`. Returns
+/// `None` for a sparse feature.
 pub fn dependence(model: &dyn Score, outputs: usize, schema: &Schema, rows: &EncodedShard, feature: usize) -> Option<Dependence> {
     let grid: Vec<(Value, Column)> = match (&schema.features[feature].kind, &rows.columns[feature]) {
         (FeatureKind::Numeric { .. }, column) => {
@@ -48,6 +53,7 @@ pub fn dependence(model: &dyn Score, outputs: usize, schema: &Schema, rows: &Enc
     Some(out)
 }
 
+/// Returns the distinct finite values of a column, or evenly spaced quantiles if there are too many.
 fn numbers(column: &Column, rows: usize) -> Vec<f64> {
     let mut all: Vec<f64> = (0..rows).filter_map(|row| column.number(row)).filter(|x| x.is_finite()).collect();
     all.sort_by(f64::total_cmp);
@@ -58,6 +64,7 @@ fn numbers(column: &Column, rows: usize) -> Vec<f64> {
     all
 }
 
+/// Returns the distinct category codes, most frequent first.
 fn by_frequency(codes: &[u32]) -> Vec<u32> {
     let mut all = codes.to_vec();
     all.sort_unstable();

@@ -1,10 +1,11 @@
-//! Shapley values of linear models: what a feature adds to a row's score beyond what it adds on average. Source: Lundberg and Lee (2017),
-//! corollary 1. The slots of a feature count together.
+//! Shapley values (SHAP) of linear models: a feature's contribution to a row's score, minus its mean contribution.
+//!
+//! The contributions of all encoded columns of a feature are summed. Source: Lundberg and Lee (2017), corollary 1.
 
 use crate::model::{Model, affine};
 use crate::shard::{Column, EncodedShard, FeatureKind, Schema};
 
-/// Intercept and coefficients of each score; none of other models.
+/// Returns the intercept and coefficients of each output, or an empty list if the model is not linear.
 fn functions(model: &Model) -> Vec<(f64, &[f64])> {
     match model.bare() {
         Model::Linear(model) => vec![(model.intercept, &model.coefficients)],
@@ -13,12 +14,13 @@ fn functions(model: &Model) -> Vec<(f64, &[f64])> {
     }
 }
 
-/// Whether a model has such values.
+/// Returns true if the model is linear, so that this module can explain it.
 pub fn is_linear(model: &Model) -> bool {
     !functions(model).is_empty()
 }
 
-/// What each feature adds on average, score after score, from the means of the slots as they are stored.
+/// Returns the mean contribution of each feature, output by output. `means` holds the mean of each encoded column
+/// before shifting and scaling.
 pub fn expected(model: &Model, schema: &Schema, means: &[f64]) -> Vec<f64> {
     let (shift, scale) = affine(schema);
     let mut out = Vec::new();
@@ -32,8 +34,10 @@ pub fn expected(model: &Model, schema: &Schema, means: &[f64]) -> Vec<f64> {
     out
 }
 
-/// For each row and each score the contribution of every feature and, last, the base value with the row's offset: together the score
-/// before its link. Without [`expected`] values they are measured from the row whose slots are all 0.
+/// Returns, for each row and output, the contribution of every feature followed by the base value, which includes the
+/// row's offset. Together they sum to the score before the link function.
+///
+/// If `expected` (see [`expected_contributions`]) is empty, the baseline is the row whose encoded values are all 0.
 pub fn contributions(model: &Model, schema: &Schema, expected: &[f64], shard: &EncodedShard) -> Vec<f64> {
     let (functions, features) = (functions(model), schema.features.len());
     let stride = functions.len() * (features + 1);

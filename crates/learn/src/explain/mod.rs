@@ -1,4 +1,6 @@
-//! Why a model predicts what it does. Contributions of trees stand in `trees::shap`, shuffled features in `metrics::assess`.
+//! Model explanations: partial dependence, Shapley values of linear models, and the row samples that they use.
+//!
+//! SHAP values of trees are in `trees::shap`, and permutation importance is in `metrics::assess`.
 
 pub mod dependence;
 pub mod linear;

@@ -1,4 +1,7 @@
-//! `sample`: the rows of a segment that draw the least numbers, whichever shards they stand in.
+//! Reproducible row sampling: the `sample` pass takes a uniform random sample of a data split.
+//!
+//! Each row gets a pseudorandom priority, and the rows with the lowest priorities are selected. The sample therefore
+//! does not depend on how the rows are divided into shards.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,21 +11,23 @@ use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{Column, EncodedShard, FeatureKind, Schema, Segment};
 use crate::statistics::{Once, SinglePass, params};
 
-/// Name in the registry.
+/// The name of this pass in the program registry.
 pub const NAME: &str = "sample";
 
-/// One row. Floats stand by their bits: JSON has no NaN.
+/// One sampled row. Floats are stored as their bits, because JSON cannot represent NaN.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Row {
+    /// The row's pseudorandom priority.
     drawn: u64,
     offset: u64,
-    /// Of each feature a number, a code, or entries with the slot in their upper half.
+    /// For each feature: a number, a category code, or sparse entries with the feature index in the high 32 bits.
     values: Vec<Vec<u64>>,
 }
 
-/// The result of `sample`: rows in an order that says nothing.
+/// The result of the `sample` pass: the sampled rows in random order.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sample {
+    /// The maximum number of rows.
     most: usize,
     rows: Vec<Row>,
 }
@@ -36,7 +41,7 @@ impl Merge for Sample {
 }
 
 impl Sample {
-    /// The rows as training rows of a shard with these features.
+    /// Converts the sample to a shard with the given features, in which all rows are training rows.
     pub fn shard(&self, schema: &Schema) -> EncodedShard {
         let column = |at: usize| {
             let values = self.rows.iter().map(|row| row.values.get(at).map_or(&[][..], Vec::as_slice));
@@ -105,10 +110,13 @@ impl SinglePass for Pass {
     }
 }
 
-/// `sample` with its parameters checked: `segment`, `seed`, and the `most` rows. The last column holds the lots of the rows.
+/// Validates the parameters and builds the `sample` pass.
+///
+/// The parameters are `segment` (the data split), `seed` and `most` (the sample size). The last column holds each row's
+/// sampling key, an integer from which its priority is derived.
 ///
 /// # Errors
-/// A parameter is wrong.
+/// Returns an error if a parameter is invalid.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     Ok(Box::new(Erased(Once(params::<Pass>(spec)?))))
 }

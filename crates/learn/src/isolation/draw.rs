@@ -1,5 +1,8 @@
-//! Whom a tree sees: of all training rows those with the smallest of the numbers drawn by (seed, tree, shard, row). The
-//! smallest of two sets are among the smallest of each, so sets merge in any order and grouping.
+//! Bottom-k row sampling for isolation trees.
+//!
+//! Each training row gets a random key derived from (seed, tree, shard, row), and a tree is built from the rows with
+//! the smallest keys. The k smallest keys of a union are among the k smallest of each part, so samples can be merged in
+//! any order and grouping.
 
 use std::ops::Range;
 
@@ -9,24 +12,24 @@ use crate::philox::Stream;
 use crate::shard::{Column, EncodedShard, FeatureKind, Schema, Segment};
 use crate::trees::bins::round_up;
 
-/// The value of a category that has no slot.
+/// Marks a missing or unknown category.
 pub const NO_SLOT: u32 = u32::MAX;
-/// The bits of a number that is missing.
+/// The canonical NaN bit pattern that represents a missing number.
 const MISSING: u32 = 0x7fc0_0000;
-/// Trees that share the 128 bits drawn for a row.
+/// The number of trees that share one 128-bit random block per row. Each tree uses 64 bits.
 pub const TOGETHER: u32 = 2;
 
-/// A row that was drawn for a tree.
+/// A row in the sample of one tree.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drawn {
-    /// What was drawn for it.
+    /// The random sampling key.
     pub number: u64,
-    /// Its shard.
+    /// The index of the row's shard.
     pub shard: u32,
-    /// Its place in the shard.
+    /// The row's index within the shard.
     pub row: u32,
-    /// A value a feature: the bits of a number rounded up to f32, or the slot of a category. For sparse features, the slot
-    /// and the bits of each stored entry, in the order of the slots.
+    /// One value per feature: the bits of a number rounded up to `f32`, or a category index. For sparse features, the
+    /// feature index and the value bits of each stored entry, in ascending index order.
     pub values: Vec<u32>,
 }
 
@@ -35,36 +38,36 @@ impl Drawn {
         (self.number, self.shard, self.row)
     }
 
-    /// Returns the bits of the value in a slot of a sparse row.
+    /// Returns the bits of the value at feature index `slot` of a sparse row.
     pub(super) fn sparse_value(&self, slot: u32) -> u32 {
         let (entries, _) = self.values.as_chunks::<2>();
         entries.binary_search_by_key(&slot, |entry| entry[0]).map_or(0.0_f32.to_bits(), |at| entries[at][1])
     }
 }
 
-/// Rows drawn for some trees.
+/// The sampled rows for a batch of trees.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
-    /// Most rows of a tree.
+    /// The maximum number of rows per tree.
     pub size: u32,
-    /// Training rows that were looked at.
+    /// The number of training rows scanned.
     pub rows: u64,
-    /// Rows of each tree, ascending by what was drawn.
+    /// The rows of each tree, sorted by sampling key.
     pub trees: Vec<Vec<Drawn>>,
 }
 
 impl Sample {
-    /// Nothing yet, for so many trees.
+    /// Creates an empty sample for `trees` trees of at most `size` rows each.
     pub fn new(size: u32, trees: u32) -> Self {
         Self { size, rows: 0, trees: vec![Vec::new(); trees as usize] }
     }
 
-    /// Whether both are of one question.
+    /// Returns whether both samples have the same size limit and number of trees.
     pub fn is_like(&self, other: &Self) -> bool {
         self.size == other.size && self.trees.len() == other.trees.len()
     }
 
-    /// Takes in another one.
+    /// Merges `other` into this sample, keeping the rows with the smallest keys.
     pub fn merge(&mut self, other: Self) {
         self.rows += other.rows;
         for (own, other) in self.trees.iter_mut().zip(other.trees) {
@@ -73,10 +76,11 @@ impl Sample {
         }
     }
 
-    /// Draws among the training rows of a shard, for trees from number `first` (a multiple of [`TOGETHER`]) on.
+    /// Samples the training rows of a shard for the trees numbered from `first`, which must be a multiple of
+    /// [`TREES_PER_RANDOM_BLOCK`].
     ///
     /// # Panics
-    /// If the shard does not follow the schema.
+    /// Panics if the shard does not match the schema.
     pub fn add(&mut self, seed: u64, first: u32, schema: &Schema, shard: &EncodedShard) {
         let rows = shard.range(Segment::Train);
         self.rows += rows.len() as u64;
@@ -96,8 +100,9 @@ impl Sample {
     }
 }
 
-/// Rows that may be among the smallest of two trees, with what was drawn for them.
+/// Returns the (key, row) pairs that may belong in the samples of a pair of trees, given their current `samples`.
 fn smallest(stream: Stream, rows: Range<usize>, own: &[Vec<Drawn>], size: usize) -> [Vec<(u64, u32)>; TOGETHER as usize] {
+    // Once a sample is full, rows with a key above its largest key can be skipped.
     let most = |tree: usize| own.get(tree).and_then(|own| own.get(size - 1)).map_or(u64::MAX, |last| last.number);
     let most = [most(0), most(1)];
     let mut out = [Vec::new(), Vec::new()];
@@ -124,7 +129,7 @@ fn keep_smallest(rows: &mut Vec<Drawn>, size: usize) {
     rows.truncate(size);
 }
 
-/// The values of a row.
+/// Returns the feature values of a row, encoded as in [`SampledRow::values`].
 fn values(schema: &Schema, shard: &EncodedShard, row: usize) -> Vec<u32> {
     if schema.is_sparse() {
         let (mut out, mut first) = (Vec::new(), 0);
@@ -143,7 +148,7 @@ fn values(schema: &Schema, shard: &EncodedShard, row: usize) -> Vec<u32> {
     shard.columns.iter().zip(schema.features.iter().map(|f| &f.kind)).map(of).collect()
 }
 
-/// One pattern for what is missing, one for zero.
+/// Rounds `x` up to `f32` and returns its bits, using a single bit pattern for NaN and a single one for zero.
 fn bits(x: f64) -> u32 {
     let x = round_up(x);
     if x.is_nan() { MISSING } else { (x + 0.0).to_bits() }
@@ -179,7 +184,7 @@ mod tests {
         assert_eq!(parts, whole);
         assert_eq!(whole.rows, 7 * 49 + 21);
         assert!(whole.trees.iter().all(|t| t.len() == 20) && whole.trees[0] != whole.trees[1]);
-        // By hand: what is drawn for every row, sorted.
+        // Reference implementation: compute the key of every row and sort.
         let stream = |shard: u32| Stream::new(5, "isolation rows", 2, u64::from(shard));
         let mut all: Vec<(u64, u32, u32)> = (0..7u32)
             .flat_map(|s| (0..49 + s).map(move |r| (s, r)))

@@ -1,5 +1,7 @@
-//! Isolation forests as steps: rows are drawn for some trees at a time, which the coordinator grows; where a share of
-//! anomalies is asked for, the training rows are scored and the score at that rank is found.
+//! Distributed isolation forest training.
+//!
+//! Each step samples rows on the workers for a batch of trees, and the coordinator builds those trees. If
+//! `contamination` is set, further steps score the training rows and find the score at that quantile.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,66 +19,66 @@ use super::grow::{Rules, grow, mean_path};
 use super::model::{IsolationModel, scores};
 use super::rank::{Counts, Search};
 
-/// Bytes of the rows that one step gathers, about.
+/// The target size in bytes of the rows collected in one step.
 const STEP_BYTES: usize = 16 << 20;
-/// Most bytes of the rows of the trees that must be gathered together.
+/// The maximum size in bytes of the samples for the smallest possible batch of trees.
 const MOST_BYTES: usize = 64 << 20;
 /// The number of entries that a sparse row is assumed to have when steps are sized.
 const ASSUMED_ENTRIES: usize = 256;
 
-/// An isolation forest to be fitted.
+/// The configuration of an isolation forest fit.
 #[derive(Debug, Clone)]
 pub struct IsolationForest {
-    /// Of all that is drawn.
+    /// The random seed.
     pub seed: u64,
     /// Number of trees.
     pub trees: u32,
-    /// Rows that a tree sees, if there are so many.
+    /// The maximum number of rows sampled for each tree.
     pub max_samples: u32,
-    /// Share of the features that a tree sees.
+    /// The fraction of features sampled for each tree.
     pub max_features: f64,
-    /// Share of the training rows that are anomalies.
+    /// The expected fraction of anomalies in the training rows.
     pub contamination: Option<f64>,
-    /// Of the shards.
+    /// The schema of the encoded shards.
     pub schema: Schema,
 }
 
-/// Where a fit stands.
+/// The coordinator's training state.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct State {
-    /// Training rows, once some have been drawn.
+    /// The number of training rows, known after the first sampling step.
     rows: Option<u64>,
     trees: Vec<Tree>,
     search: Option<Search>,
     threshold: Option<f64>,
 }
 
-/// What a step asks of every shard.
+/// The step input, sent to every shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// Rows for some trees.
+    /// Sample rows for a batch of trees.
     Draw {
-        /// Number of the first.
+        /// The index of the first tree.
         first: u32,
-        /// How many.
+        /// The number of trees.
         count: u32,
     },
-    /// Scores of training rows, counted.
+    /// Count the scores of the training rows for one pass of the radix selection.
     Rank(Search),
 }
 
-/// What a shard answers.
+/// The partial result of a step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Partial {
-    /// Rows for some trees.
+    /// The sampled rows for a batch of trees.
     Drawn(Sample),
-    /// Scores, counted.
+    /// The digit histogram of the scores.
     Counts(Counts),
-    /// The shard cannot be read as the schema says.
+    /// An error, such as a shard that does not match the schema.
     Fault(String),
 }
 
-/// The scores of a shard's training rows, which stand for its columns.
+/// Per-shard state: the anomaly scores of the training rows. Once they are computed, the columns are no longer needed.
 #[derive(Debug, Default)]
 pub struct Scores(Option<Vec<f64>>);
 
@@ -85,11 +87,11 @@ pub struct Scores(Option<Vec<f64>>);
 pub struct FittedForest {
     /// The model.
     pub model: Model,
-    /// Trees in it.
+    /// The number of trees in the model.
     pub iterations: u32,
-    /// Always: the number of trees is a parameter.
+    /// Always `true`, because the number of trees is fixed by a parameter.
     pub converged: bool,
-    /// What the user should know.
+    /// Warnings to show to the user.
     pub warnings: Vec<String>,
 }
 
@@ -103,45 +105,47 @@ impl Merge for Partial {
             (Partial::Counts(a), Partial::Counts(b)) => {
                 b.into_iter().for_each(|(digit, count)| *a.entry(digit).or_default() += count);
             }
-            _ => *self = Partial::Fault("partials of two different steps met".into()),
+            _ => *self = Partial::Fault("cannot merge partial results from different steps".into()),
         }
     }
 }
 
 impl IsolationForest {
-    /// Bytes of the rows of a tree, as they travel, about.
+    /// Estimates the serialized size in bytes of the sample for one tree.
     fn tree_bytes(&self) -> usize {
         let values =
             if self.schema.is_sparse() { 2 * self.schema.width().min(ASSUMED_ENTRIES) } else { self.schema.features.len() };
         self.max_samples as usize * (24 + 5 * values)
     }
 
-    /// Trees whose rows one step gathers.
+    /// Returns the number of trees to sample in one step.
     fn batch(&self) -> u32 {
         let fit = (STEP_BYTES / self.tree_bytes()).clamp(1, u32::MAX as usize) as u32;
         fit.next_multiple_of(TOGETHER)
     }
 
-    /// Whether a step can gather the rows that it must.
+    /// Checks that the samples are small enough to collect on the coordinator.
     ///
     /// # Errors
-    /// They would be too many.
+    /// Returns an error if the smallest batch would exceed `MAX_BATCH_BYTES`.
     pub fn check(&self) -> Result<(), LearnError> {
         let bytes = self.tree_bytes() * TOGETHER as usize;
         if bytes <= MOST_BYTES {
             return Ok(());
         }
         let (rows, features) = (self.max_samples, self.schema.count_inputs());
-        let message = format!("{rows} rows of {features} features a tree are too many to gather");
-        Err(LearnError::param("max_samples", message).hint("lower it"))
+        let message = format!("a sample of {rows} rows with {features} features per tree is too large to collect on the coordinator");
+        Err(LearnError::param("max_samples", message).hint("reduce `max_samples`"))
     }
 
+    /// Returns the forest once all trees have been built.
     fn forest(&self, state: &State) -> Option<TreeModel> {
         let whole = state.trees.len() == self.trees as usize;
         let trees = || state.trees.clone();
         whole.then(|| TreeModel { task: Task::Anomaly, link: Link::Identity, base: vec![0.0], trees: trees(), single: false })
     }
 
+    /// Adds one shard's contribution to `total`.
     fn add(
         &self,
         message: &Message,
@@ -158,7 +162,7 @@ impl IsolationForest {
                 }
             }
             Message::Rank(search) => {
-                let Some(scores) = &local.0 else { return Err(LearnError::Data("a step came without its forest".into())) };
+                let Some(scores) = &local.0 else { return Err(LearnError::Data("the shard has not been scored because the forest is missing".into())) };
                 let counts = total.get_or_insert_with(|| Partial::Counts(Counts::new()));
                 if let Partial::Counts(counts) = counts {
                     search.count(scores, counts);
@@ -168,13 +172,14 @@ impl IsolationForest {
         Ok(())
     }
 
+    /// Builds a batch of trees from their samples, and starts the threshold search after the last tree.
     fn take_rows(&self, state: &mut State, sample: &Sample) -> Result<Progress, LearnError> {
         if sample.rows < 2 {
-            let message = "there is 1 training row: an isolation forest needs at least two to tell apart";
+            let message = "found 1 training row, but an isolation forest requires at least 2";
             return Err(LearnError::Data(message.into()));
         }
         if !self.is_ours(state, sample) {
-            return Err(LearnError::Data("a partial is of another schema or step than the state".into()));
+            return Err(LearnError::Data("partial result does not match the schema or the current step".into()));
         }
         state.rows = Some(sample.rows);
         let size = sample.rows.min(u64::from(self.max_samples));
@@ -192,13 +197,13 @@ impl IsolationForest {
             return Ok(Progress::Continue);
         }
         let Some(share) = self.contamination else { return Ok(Progress::Done) };
-        // As many rows as the share at least leaves whole lie above the score with so many others at or below it.
+        // Select the threshold so that `floor(contamination * rows)` rows rank above it.
         let above = (share * sample.rows as f64) as u64;
         state.search = Some(Search::new(sample.rows - above.min(sample.rows - 1) - 1));
         Ok(Progress::Continue)
     }
 
-    /// Whether these are the rows that the step asked for.
+    /// Returns whether the sample has the shape that the current step requested.
     fn is_ours(&self, state: &State, sample: &Sample) -> bool {
         let first = state.trees.len() as u32;
         let asked = self.batch().min(self.trees.saturating_sub(first)) as usize;
@@ -208,6 +213,7 @@ impl IsolationForest {
         sample.size == self.max_samples && sample.trees.len() == asked && sample.trees.iter().all(whole)
     }
 
+    /// Advances the threshold search by one digit.
     fn take_counts(&self, state: &mut State, counts: &Counts) -> Result<Progress, LearnError> {
         let search = state.search.as_mut().and_then(|search| search.take(counts));
         let Some(found) = search else { return Err(LearnError::Data("there are fewer scores than training rows".into())) };
@@ -294,7 +300,7 @@ impl Algorithm for IsolationForest {
             Some(Partial::Fault(fault)) => Err(LearnError::Data(fault)),
             Some(Partial::Drawn(sample)) if state.search.is_none() => self.take_rows(state, &sample),
             Some(Partial::Counts(counts)) if state.search.is_some() => self.take_counts(state, &counts),
-            Some(_) => Err(LearnError::Data("a partial is of another step than the state".into())),
+            Some(_) => Err(LearnError::Data("partial result does not match the current step".into())),
         }
     }
 
@@ -303,13 +309,13 @@ impl Algorithm for IsolationForest {
     }
 
     fn finish(&self, state: State) -> Result<FittedForest, LearnError> {
-        let Some(forest) = self.forest(&state) else { return Err(LearnError::Data("the fit has not ended".into())) };
+        let Some(forest) = self.forest(&state) else { return Err(LearnError::Data("training has not finished".into())) };
         let mut warnings = Vec::new();
         if forest.trees.iter().all(|tree| tree.splits() == 0) {
-            warnings.push("all sampled rows are equal: every row has the same score".into());
+            warnings.push("all sampled rows are equal, so every row gets the same anomaly score".into());
         }
         if let Some(rows) = state.rows.filter(|&rows| rows < u64::from(self.max_samples)) {
-            warnings.push(format!("there are {rows} training rows: every tree sees all of them"));
+            warnings.push(format!("`max_samples` exceeds the {rows} training rows, so every tree uses all of them"));
         }
         let model = Model::Isolation(IsolationModel { forest, threshold: state.threshold });
         Ok(FittedForest { model, iterations: self.trees, converged: true, warnings })

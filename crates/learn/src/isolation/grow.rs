@@ -1,7 +1,14 @@
-//! An isolation tree from its rows. At a node a feature is drawn among those that tell its rows apart, and of a number a
-//! threshold between the least and the greatest. Categories go left or right by a coin each; one that none of the
-//! node's rows has goes right. Missing values go by a coin where the node has some, else where more rows go; where
-//! all that is there is equal, they are split from it. What is drawn is a function of (seed, tree, node).
+//! Isolation tree construction from a row sample.
+//!
+//! Each node picks a random feature among those that are not constant in its rows:
+//!
+//! * A numeric feature is split at a uniformly random threshold between its minimum and maximum.
+//! * For a categorical feature, each category goes left or right at random. Categories absent from the node go right.
+//! * Missing values go in a random direction if the node has any, and otherwise to the larger child. If all non-missing
+//!   values are equal, the split separates them from the missing values.
+//!
+//!
+//! All random choices are a function of (seed, tree, node).
 
 use std::collections::BTreeSet;
 
@@ -12,23 +19,23 @@ use crate::trees::tree::Tree;
 
 use super::draw::{Drawn, NO_SLOT};
 
-/// Draws at a node, besides those of features.
+/// Indices into a node's random stream. Feature selection uses the indices that count up from 0.
 const THRESHOLD: u32 = u32::MAX;
 const MISSING: u32 = u32::MAX - 1;
 const FLIPPED: u32 = u32::MAX - 2;
 
-/// What is the same for all trees.
+/// Parameters shared by all trees of a forest.
 #[derive(Debug, Clone, Copy)]
 pub struct Rules<'a> {
-    /// Of the rows.
+    /// The schema of the sampled rows.
     pub schema: &'a Schema,
-    /// Of all that is drawn.
+    /// The random seed.
     pub seed: u64,
-    /// Share of the features that a tree sees.
+    /// The fraction of features sampled for each tree.
     pub max_features: f64,
-    /// Most splits on a path.
+    /// The maximum tree depth.
     pub depth: u32,
-    /// Path lengths are divided by it.
+    /// The divisor that normalizes path lengths.
     pub unit: f64,
 }
 
@@ -46,7 +53,7 @@ pub fn mean_path(n: u64) -> f64 {
     }
 }
 
-/// Tree `number` from its rows; a leaf's value is the path length there in units.
+/// Builds tree `number` from its sampled rows. Each leaf's value is its normalized path length.
 pub fn grow(rules: Rules<'_>, number: u32, rows: &[Drawn]) -> Tree {
     let stream = |purpose| Stream::new(rules.seed, purpose, u64::from(number), 0);
     let mut growing = Growing {
@@ -63,7 +70,7 @@ pub fn grow(rules: Rules<'_>, number: u32, rows: &[Drawn]) -> Tree {
     growing.tree
 }
 
-/// The features that a tree sees.
+/// Samples the features that a tree may split on, in ascending order.
 fn features(rules: Rules<'_>, stream: Stream) -> Vec<u32> {
     let count = rules.schema.count_inputs();
     let wanted = ((count as f64 * rules.max_features) as usize).clamp(1.min(count), count);
@@ -79,7 +86,7 @@ fn features(rules: Rules<'_>, stream: Stream) -> Vec<u32> {
 
 struct Growing<'a> {
     rules: Rules<'a>,
-    /// Whether the features are the slots of sparse vectors.
+    /// Whether the features are the components of sparse vectors.
     is_sparse: bool,
     features: Vec<u32>,
     nodes: Stream,
@@ -88,11 +95,11 @@ struct Growing<'a> {
     tree: Tree,
 }
 
-/// How a node is split.
+/// The condition that sends a row to the left child.
 enum Cut {
     /// `x <= threshold` goes left.
     Below(f32),
-    /// These slots go left, ascending.
+    /// These category indices go left. They are sorted in ascending order.
     Among(Vec<u32>),
 }
 
@@ -114,12 +121,14 @@ impl Split {
 }
 
 impl Growing<'_> {
-    /// Grows the node `id` (1 is the root, 2 i and 2 i + 1 are the children of i) over some rows; gives its place among
-    /// splits or leaves, as a tree names children.
+    /// Builds the subtree for `rows` and returns its child reference: a split index, or the bitwise NOT of a leaf
+    /// index.
+    ///
+    /// The root has `id` 1, and the children of node `i` are `2i` and `2i + 1`.
     fn node(&mut self, rows: &mut [u32], depth: u32, id: u64) -> i32 {
         let split = if depth < self.rules.depth { self.split(rows, id) } else { None };
         let Some(split) = split else { return self.leaf(rows.len() as u64, depth) };
-        // Stable, so that the order of rows depends on nothing but the rows.
+        // The sort is stable, so the row order is deterministic.
         rows.sort_by_key(|&row| !split.goes_left(self.value(row, split.feature)));
         let left = rows.partition_point(|&row| split.goes_left(self.value(row, split.feature)));
         let at = self.push(split, rows.len());
@@ -159,12 +168,12 @@ impl Growing<'_> {
         if self.is_sparse { row.sparse_value(feature) } else { row.values[feature as usize] }
     }
 
-    /// 64 random bits of a node.
+    /// Returns 64 random bits for node `id`.
     fn bits(&self, id: u64, draw: u32) -> u64 {
         self.nodes.bits(u128::from(id) << 32 | u128::from(draw))
     }
 
-    /// A split by a feature that tells the rows apart; `None` where none does.
+    /// Returns a random split on a non-constant feature, or `None` if all features are constant in `rows`.
     fn split(&self, rows: &[u32], id: u64) -> Option<Split> {
         if rows.windows(2).all(|pair| self.rows[pair[0] as usize].values == self.rows[pair[1] as usize].values) {
             return None;
@@ -216,7 +225,7 @@ impl Growing<'_> {
         apart.then_some(Split { feature, cut: Cut::Among(found), missing_left: false })
     }
 
-    /// The slots that a coin sends left: neither none nor all.
+    /// Picks a random subset of the categories to go left. The subset is never empty and never contains all of them.
     fn slots_left(&self, found: &[u32], id: u64, feature: u32) -> Vec<u32> {
         let coin = |slot: u32| {
             let index = u128::from(id) << 64 | u128::from(feature) << 32 | u128::from(slot);
@@ -232,7 +241,7 @@ impl Growing<'_> {
         left
     }
 
-    /// Where missing values go, of which the node has `rows.len() - there`.
+    /// Completes a split by choosing the default direction for missing values.
     fn with_missing(&self, rows: &[u32], id: u64, feature: u32, cut: Cut, there: usize) -> Split {
         let mut split = Split { feature, cut, missing_left: false };
         split.missing_left = if there < rows.len() {
@@ -245,7 +254,7 @@ impl Growing<'_> {
     }
 }
 
-/// A whole number below `count` from 64 random bits.
+/// Maps 64 random bits to an integer in `0..count`.
 fn below(bits: u64, count: usize) -> usize {
     ((u128::from(bits) * count as u128) >> 64) as usize
 }
@@ -285,7 +294,7 @@ mod tests {
         for number in 0..20 {
             let tree = grow(rules(&schema), number, &rows);
             assert!(tree.is_sound(3) && tree.leaf_rows.iter().sum::<u64>() == 64, "{tree:?}");
-            assert!(tree.leaf_rows.iter().all(|&n| n > 0) && !tree.feature.contains(&2), "a constant tells nothing apart");
+            assert!(tree.leaf_rows.iter().all(|&n| n > 0) && !tree.feature.contains(&2), "a constant feature must not be split on");
             assert!(tree.slots.iter().zip(&tree.categorical).all(|(s, c)| *c != s.is_empty()));
             assert_eq!(grow(rules(&schema), number, &rows), tree);
         }

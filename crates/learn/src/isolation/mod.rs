@@ -1,11 +1,12 @@
-//! Isolation forests (F. T. Liu, K. M. Ting, Z.-H. Zhou, "Isolation forest", ICDM 2008): trees that split at random; a row
-//! that few splits set apart is an anomaly.
+//! Isolation forests for anomaly detection (F. T. Liu, K. M. Ting, Z.-H. Zhou, "Isolation forest", ICDM 2008).
 //!
-//! * [`draw`]: whom a tree sees: rows with the smallest random numbers, a set that merges in any order
-//! * [`grow`]: a tree from its rows, at the coordinator
-//! * [`model`]: trees and what becomes of their path lengths
-//! * [`rank`]: the score that a share of the training rows exceeds
-//! * [`forest`]: runs them as an [`crate::algorithm::Algorithm`]
+//! The trees split at random. A row that is isolated after only a few splits is an anomaly.
+//!
+//! * [`sampling`]: bottom-k sampling of the rows for each tree; samples can be merged in any order
+//! * [`grow`]: builds a tree from its sample, on the coordinator
+//! * [`model`]: the fitted model, which converts path lengths to anomaly scores
+//! * [`radix_select`]: finds the score threshold that corresponds to `contamination`
+//! * [`forest`]: implements [`crate::algorithm::Algorithm`] using the modules above
 
 pub mod draw;
 pub mod forest;

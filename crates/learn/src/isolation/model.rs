@@ -1,5 +1,7 @@
-//! The model of an isolation forest: the score of a row is 2^(−E[h] / c(n)), where E[h] is its mean path length over the
-//! trees and c(n) that of the rows that a tree has seen. It lies between 0 and 1; higher is more anomalous.
+//! The fitted isolation forest model.
+//!
+//! The anomaly score of a row is 2^(−E[h] / c(n)), where E[h] is its mean path length over the trees and c(n) is the
+//! average path length for the sample size n. Scores lie between 0 and 1, and higher is more anomalous.
 
 use std::ops::Range;
 
@@ -12,17 +14,17 @@ use crate::model::{Kind, Score, Task};
 use crate::shard::{EncodedShard, Schema};
 use crate::trees::model::TreeModel;
 
-/// Trees of path lengths.
+/// An isolation forest, stored as a tree ensemble that predicts normalized path lengths.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct IsolationModel {
-    /// Leaves add up to E[h] / c(n).
+    /// The trees. A row's leaf values sum to E[h] / c(n).
     pub forest: TreeModel,
-    /// Scores above it are anomalies, if a share of them was asked for.
+    /// Rows that score above this are anomalies. Only set if `contamination` was given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub threshold: Option<f64>,
 }
 
-/// The score of a mean path length in units of c(n): 2^−length.
+/// Converts a normalized mean path length to the anomaly score 2^−length.
 pub fn score(length: f64) -> f64 {
     math::exp(-std::f64::consts::LN_2 * length)
 }
@@ -57,10 +59,10 @@ impl Kind for IsolationModel {
     }
 }
 
-/// Scores of some rows of a shard by a forest of path lengths.
+/// Returns the anomaly scores of `rows` of a shard.
 ///
 /// # Panics
-/// As [`TreeModel::scores`].
+/// Panics if the shard does not match the schema.
 pub fn scores(forest: &TreeModel, schema: &Schema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
     let mut out = forest.scores(schema, shard, rows, forest.trees.len());
     out.iter_mut().for_each(|x| *x = score(*x));

@@ -1,36 +1,38 @@
-//! The score at a rank among all training rows, exactly: a search digit by digit over the bits of scores, which for
-//! numbers from 0 on are in their order. A step counts the next 16 bits of the scores that begin as the answer does.
+//! Distributed radix selection, which finds the exact score at a given rank among all training rows.
+//!
+//! Non-negative floats sort in the same order as their bit patterns. Each step builds a histogram of the next 16 bits
+//! of the scores that share the prefix found so far.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Bits of a digit.
+/// The number of bits per digit.
 const DIGIT: u32 = 16;
-/// Digits of a score.
+/// The number of digits per score.
 const DIGITS: u32 = u64::BITS / DIGIT;
 
-/// A search under way.
+/// The state of a radix selection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Search {
-    /// Digits that are known.
+    /// The number of leading digits found so far.
     pub known: u32,
-    /// They, as the lowest bits.
+    /// The digits found so far, stored in the low bits.
     pub prefix: u64,
-    /// Rows before the one that is sought, among those that begin with the digits.
+    /// The zero-based rank of the target among the scores that start with `prefix`.
     pub rank: u64,
 }
 
-/// Rows by the next digit of their score.
+/// Row counts, keyed by the next digit of the score.
 pub type Counts = BTreeMap<u16, u64>;
 
 impl Search {
-    /// For the score with `rank` scores before it, all sorted ascending.
+    /// Starts a search for the score with the zero-based ascending rank `rank`.
     pub fn new(rank: u64) -> Self {
         Self { known: 0, prefix: 0, rank }
     }
 
-    /// Counts scores, none of which is below 0.
+    /// Adds the next digit of each score that matches the prefix to `counts`. Scores must be non-negative.
     pub fn count(self, scores: &[f64], counts: &mut Counts) {
         for score in scores {
             let bits = score.to_bits();
@@ -42,7 +44,10 @@ impl Search {
         }
     }
 
-    /// Takes in the counts of all rows; gives the score when its last digit is known. `None` where there are too few.
+    /// Determines the next digit from the counts of all rows.
+    ///
+    /// Returns `Some(Some(score))` after the last digit, `Some(None)` if more steps are needed, and `None` if `counts`
+    /// has too few rows for the rank.
     pub fn take(&mut self, counts: &Counts) -> Option<Option<f64>> {
         let mut before = 0;
         let (digit, _) = counts.iter().find(|(_, count)| {

@@ -1,21 +1,24 @@
-//! Transposed products: per slot the sum over rows of `r_i · x_ij`. Numeric columns sum in lanes that
-//! live through a whole shard; slots and sparse entries sum in row order.
+//! Accumulators for the transposed matrix-vector product `X'r`: for each feature `j`, the sum over rows of `r_i *
+//! x_ij`.
+//!
+//! Numeric columns accumulate in SIMD lanes that persist for a whole shard. Categorical and sparse columns accumulate
+//! in row order.
 
 use super::design::{Design, Term};
 use super::level::prefetch;
 use super::{LANES, lane_sum};
 use crate::entry::Entry;
 
-/// Entries between the one that is worked on and the one whose slot the memory is asked for.
+/// The prefetch distance, in sparse entries.
 const AHEAD: usize = 64;
-/// Slots that stay in the cache without being asked for.
+/// Up to this many features, the array indexed by feature stays in cache and is not prefetched.
 const CACHED: usize = 1 << 14;
 
-/// Sums under way: rows come chunk by chunk.
+/// Running per-feature sums, updated one chunk of rows at a time.
 pub(super) struct Sums {
-    /// One per term; only numeric terms use theirs.
+    /// Lane sums for each column. Only numeric columns use them.
     pub(super) lanes: Vec<[f64; LANES]>,
-    /// One per slot; only slots and sparse entries use theirs until the end.
+    /// One sum per feature. Those of numeric columns are only filled in by `finish`.
     pub(super) slots: Vec<f64>,
 }
 
@@ -24,12 +27,12 @@ impl Sums {
         Self { lanes: vec![[0.0; LANES]; design.terms.len()], slots: vec![0.0; design.width] }
     }
 
-    /// For a sweep that sums nothing.
+    /// Returns empty accumulators, for a sweep that only computes margins.
     pub(super) fn none() -> Self {
         Self { lanes: Vec::new(), slots: Vec::new() }
     }
 
-    /// One sum per slot.
+    /// Reduces the lanes and returns one sum per feature.
     pub(super) fn finish(mut self, design: &Design<'_>) -> Vec<f64> {
         for ((slot, term), lanes) in design.terms.iter().zip(&self.lanes) {
             if matches!(term, Term::F32(_) | Term::F64(_)) {
@@ -40,6 +43,7 @@ impl Sums {
     }
 }
 
+/// Adds each residual in `r` to the sum of its row's category, starting at row `at`.
 #[inline(always)]
 pub(super) fn coded(codes: &[u32], at: usize, r: &[f64], sums: &mut [f64]) {
     for (r, &code) in r.iter().zip(&codes[at..]) {
@@ -49,6 +53,7 @@ pub(super) fn coded(codes: &[u32], at: usize, r: &[f64], sums: &mut [f64]) {
     }
 }
 
+/// Adds `residual * value` to the feature sum of each sparse entry, starting at row `at`.
 #[inline(always)]
 pub(super) fn sparse(offsets: &[u32], entries: &[impl Entry], at: usize, r: &[f64], sums: &mut [f64]) {
     let later = later(entries, sums.len());
@@ -61,13 +66,15 @@ pub(super) fn sparse(offsets: &[u32], entries: &[impl Entry], at: usize, r: &[f6
     }
 }
 
-/// For each entry the one whose slot is asked for meanwhile; none where the slots are few.
+/// Returns `entries` shifted by the prefetch distance, or an empty slice if there are too few features to need
+/// prefetching.
 #[inline(always)]
 pub(super) fn later<E>(entries: &[E], slots: usize) -> &[E] {
     if slots > CACHED { &entries[AHEAD.min(entries.len())..] } else { &[] }
 }
 
-/// Asks the memory for the slot of an entry, if there is one: slots come in no order that a processor could guess.
+/// Prefetches the element of `slots` that entry `at` refers to, if that entry exists. The access pattern is too
+/// irregular for the hardware prefetcher.
 #[inline(always)]
 pub(super) fn ask(entries: &[impl Entry], at: usize, slots: &[f64]) {
     if let Some(entry) = entries.get(at) {

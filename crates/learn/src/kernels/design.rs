@@ -1,5 +1,7 @@
-//! The rows of a shard as kernels see them: slices of the columns as they are stored, each with the
-//! first slot that it fills. Nothing is copied or converted.
+//! The design matrix: a zero-copy view of a range of rows in a shard.
+//!
+//! Each column is a slice of the stored data, paired with the index of its first feature. A numeric column is one
+//! feature; a categorical or sparse column spans several.
 
 use std::ops::Range;
 
@@ -7,67 +9,67 @@ use crate::algorithm::LearnError;
 use crate::entry::Entry;
 use crate::shard::{Column, EncodedShard, FeatureKind, Schema};
 
-/// One column of a design.
+/// One column of a design matrix.
 #[derive(Debug, Clone, Copy)]
 pub enum Term<'a> {
     /// Numbers stored as f32.
     F32(&'a [f32]),
     /// Numbers stored as f64.
     F64(&'a [f64]),
-    /// Category indices; `slots` and above are "no slot".
+    /// Category indices. A value of `slots` or above means that the row has no category.
     Code {
-        /// One index a row.
+        /// One category index per row.
         codes: &'a [u32],
-        /// Number of slots.
+        /// The number of categories.
         slots: usize,
     },
-    /// Sparse rows: row `i` has `entries[offsets[i]..offsets[i + 1]]`.
+    /// Sparse rows in CSR format: row `i` has `entries[offsets[i]..offsets[i + 1]]`.
     Sparse {
-        /// rows + 1 offsets.
+        /// Row offsets; one more than the number of rows.
         offsets: &'a [u32],
-        /// (slot, value) of the whole shard.
+        /// The (feature index, value) pairs of the whole shard.
         entries: &'a [(u32, f32)],
-        /// Number of slots.
+        /// The number of features.
         slots: usize,
     },
-    /// The same with packed entries.
+    /// Like `Sparse`, but with each entry packed into 32 bits.
     Packed {
-        /// rows + 1 offsets.
+        /// Row offsets; one more than the number of rows.
         offsets: &'a [u32],
-        /// Entries of the whole shard.
+        /// The packed entries of the whole shard.
         entries: &'a [u32],
-        /// Number of slots.
+        /// The number of features.
         slots: usize,
     },
 }
 
 impl Term<'_> {
-    /// Whether rows have entries in some slots only.
+    /// Returns whether the column is stored in a sparse format.
     pub fn is_sparse(&self) -> bool {
         matches!(self, Term::Sparse { .. } | Term::Packed { .. })
     }
 }
 
-/// Columns of a range of rows.
+/// The feature columns for a range of rows.
 #[derive(Debug, Clone)]
 pub struct Design<'a> {
-    /// Each column with its first slot, in schema order.
+    /// Each column with the index of its first feature, in schema order.
     pub terms: Vec<(usize, Term<'a>)>,
     /// Number of rows.
     pub rows: usize,
-    /// Number of slots of all columns.
+    /// The total number of features in all columns.
     pub width: usize,
 }
 
 impl<'a> Design<'a> {
-    /// Looks at `rows` of a shard; an error if the shard does not follow the schema.
+    /// Creates a view of `rows` of a shard. Returns an error if the shard does not match the schema.
     pub fn new(schema: &Schema, shard: &'a EncodedShard, rows: Range<usize>) -> Result<Self, LearnError> {
         if shard.columns.len() != schema.features.len() {
             let (have, want) = (shard.columns.len(), schema.features.len());
             return Err(LearnError::Data(format!("shard {} has {have} feature columns, the schema has {want}", shard.index)));
         }
         if rows.end > shard.rows || rows.start > rows.end {
-            return Err(LearnError::Data(format!("rows {rows:?} are not in shard {} of {} rows", shard.index, shard.rows)));
+            return Err(LearnError::Data(format!("row range {rows:?} is out of bounds for shard {} with {} rows", shard.index, shard.rows)));
         }
         let mut terms = Vec::with_capacity(shard.columns.len());
         let mut slot = 0;
@@ -80,12 +82,13 @@ impl<'a> Design<'a> {
         Ok(Self { terms, rows: rows.len(), width: slot })
     }
 
-    /// Whether there are columns, and all of them are sparse.
+    /// Returns whether there is at least one column and all columns are sparse.
     pub(crate) fn is_all_sparse(&self) -> bool {
         !self.terms.is_empty() && self.terms.iter().all(|(_, term)| term.is_sparse())
     }
 
-    /// Calls `visit` with the slot and the value of each stored entry in the sparse columns of a row, in the order of the slots.
+    /// Calls `visit` with the feature index and value of each stored entry in the sparse columns of a row, in index
+    /// order.
     #[inline]
     pub(crate) fn for_each_entry(&self, row: usize, mut visit: impl FnMut(usize, f64)) {
         let own = |offsets: &[u32]| offsets[row] as usize..offsets[row + 1] as usize;
@@ -102,7 +105,7 @@ impl<'a> Design<'a> {
         }
     }
 
-    /// The design of some of its rows.
+    /// Returns a view of a subrange of the rows.
     pub fn slice(&self, rows: Range<usize>) -> Design<'a> {
         let terms = self.terms.iter().map(|(slot, term)| (*slot, cut(term, &rows))).collect();
         Design { terms, rows: rows.len(), width: self.width }
@@ -132,8 +135,8 @@ fn term<'a>(column: &'a Column, kind: &FeatureKind, rows: usize, range: &Range<u
             check_sparse(offsets, entries, kind.width())?;
             Term::Packed { offsets, entries, slots: kind.width() }
         }
-        (Column::Bytes { .. }, _) => return Err("text cannot be learnt from; encode it (one_hot, hash) or drop it".into()),
-        _ => return Err("its encoding does not fit the schema".into()),
+        (Column::Bytes { .. }, _) => return Err("a string column cannot be used as a feature; encode it (one_hot, hash) or drop it".into()),
+        _ => return Err("the encoding does not match the schema".into()),
     };
     Ok(cut(&whole, range))
 }
@@ -141,12 +144,12 @@ fn term<'a>(column: &'a Column, kind: &FeatureKind, rows: usize, range: &Range<u
 fn check_sparse(offsets: &[u32], entries: &[impl Entry], width: usize) -> Result<(), String> {
     let ascending = offsets.is_sorted();
     if !ascending || offsets.last().is_some_and(|&end| end as usize > entries.len()) {
-        return Err("its offsets do not ascend within its entries".into());
+        return Err("the sparse row offsets are unsorted or out of bounds".into());
     }
-    // Every step comes here: without an early way out, several entries are compared at once.
+    // This runs in every step. A fold without early exit lets the compiler vectorize the comparison.
     let limit = u32::try_from(width).unwrap_or(u32::MAX);
     if entries.iter().fold(0_u32, |outside, entry| outside | u32::from(entry.slot() as u32 >= limit)) != 0 {
-        return Err(format!("an entry lies outside its {width} slots"));
+        return Err(format!("a sparse index is out of bounds for {width} features"));
     }
     Ok(())
 }

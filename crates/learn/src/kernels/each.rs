@@ -1,10 +1,10 @@
-//! Elementary functions of many numbers, in the widest registers there are: the same bits as one by one.
+//! Vectorized elementwise math functions. The results are bit-for-bit identical to those of the scalar functions.
 
 use super::level::Kernel;
 use super::{Level, Vector};
 use crate::math;
 
-/// A function of [`math`].
+/// A function from [`math`] that can be applied to a slice.
 #[derive(Clone, Copy)]
 pub(crate) enum Function {
     Sigmoid,
@@ -12,7 +12,7 @@ pub(crate) enum Function {
 }
 
 impl Function {
-    /// In place of each number its value.
+    /// Applies the function to each value in place, using the widest available instruction set.
     pub(crate) fn apply(self, values: &mut [f64]) {
         Level::detect().run(Each(self, values));
     }

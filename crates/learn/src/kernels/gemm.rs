@@ -1,45 +1,48 @@
-//! Products of matrices of f32: c += a · b. Every element of c is one chain of fused products over k, in order, that begins with
-//! what stands there. So tiles, blocks, panels and the width of registers change speed and never bits. The only place where
-//! products are fused.
+//! General matrix multiplication (GEMM) for `f32`: `c += a * b`.
+//!
+//! Each element of `c` is computed as a single chain of fused multiply-adds in ascending order of `k`, starting from
+//! its current value. Tile, block and panel sizes and the register width therefore affect speed but never the result.
+//! This is the only kernel that uses fused multiply-add.
 
 use super::level::{Kernel, Level, Single, Vector};
 
-/// Steps of k after which sums are written back, so that a panel of b stays in the nearest cache.
+/// The block size along `k`, chosen so that a panel of `b` stays in the L1 cache.
 const DEPTH: usize = 256;
-/// Most rows of a tile, and most columns.
+/// The maximum dimensions of a register tile.
 const MOST_ROWS: usize = 12;
 const MOST_COLUMNS: usize = 32;
 
-/// A matrix in memory: element (i, k) stands at `i * row + k * column`.
+/// A strided view of a matrix. Element (i, k) is at `i * row_stride + k * column_stride`.
 #[derive(Debug, Clone, Copy)]
 pub struct Matrix<'a> {
-    /// The numbers.
+    /// The elements.
     pub values: &'a [f32],
-    /// From a row to the next.
+    /// The distance between consecutive rows.
     pub row: usize,
-    /// From a column to the next.
+    /// The distance between consecutive columns.
     pub column: usize,
 }
 
 impl<'a> Matrix<'a> {
-    /// One whose rows of `columns` numbers stand one behind the other.
+    /// Creates a view of a row-major matrix with `columns` columns.
     pub fn of_rows(values: &'a [f32], columns: usize) -> Self {
         Self { values, row: columns, column: 1 }
     }
 
-    /// The same with rows and columns exchanged; nothing moves.
+    /// Returns the transpose without copying.
     #[must_use]
     pub fn transposed(self) -> Self {
         Self { row: self.column, column: self.row, ..self }
     }
 
-    /// Whether all elements of so many rows and columns are there.
+    /// Returns whether a matrix of this shape is within the bounds of `values`.
     fn holds(&self, rows: usize, columns: usize) -> bool {
         rows == 0 || columns == 0 || (rows - 1) * self.row + (columns - 1) * self.column < self.values.len()
     }
 }
 
-/// The right side of products, laid out for a level: columns of a panel stand side by side for each k.
+/// The right operand of a product, packed into panels for one instruction set. Within a panel, the columns for each `k`
+/// are contiguous.
 #[derive(Debug, Clone)]
 pub struct Packed {
     level: Level,
@@ -49,12 +52,12 @@ pub struct Packed {
 }
 
 impl Packed {
-    /// A matrix of `depth` rows and `columns` columns.
+    /// Packs a matrix of `depth` rows and `columns` columns.
     ///
     /// # Panics
-    /// If it has fewer elements.
+    /// Panics if `b` has too few elements.
     pub fn new(level: Level, b: Matrix<'_>, depth: usize, columns: usize) -> Self {
-        assert!(b.holds(depth, columns), "a matrix has all its elements");
+        assert!(b.holds(depth, columns), "the matrix has too few elements for its shape");
         let values = level.run(Pack { b, depth, columns });
         Self { level, depth, columns, values }
     }
@@ -89,12 +92,12 @@ impl Kernel for Pack<'_> {
     }
 }
 
-/// c += a · b: `rows` rows of a, and of c those of the packed columns one behind the other.
+/// Computes `c += a * b` for the first `rows` rows of `a`. `c` is row-major and has as many columns as `b`.
 ///
 /// # Panics
-/// If a or c has fewer elements.
+/// Panics if `a` or `c` has too few elements.
 pub fn gemm(a: Matrix<'_>, b: &Packed, rows: usize, c: &mut [f32]) {
-    assert!(a.holds(rows, b.depth) && c.len() >= rows * b.columns, "matrices have all their elements");
+    assert!(a.holds(rows, b.depth) && c.len() >= rows * b.columns, "a matrix has too few elements for its shape");
     b.level.run(Product { a, b, rows, c });
 }
 
@@ -105,7 +108,7 @@ struct Product<'a> {
     c: &'a mut [f32],
 }
 
-/// Where a tile reads and writes.
+/// The operand pointers and strides of one register tile.
 #[derive(Clone, Copy)]
 struct Tile {
     depth: usize,
@@ -134,7 +137,7 @@ impl Kernel for Product<'_> {
                 while i < rows {
                     let n = <V::Single as Single>::ROWS.min(rows - i);
                     let at = i * b.columns + first;
-                    // The checks of `gemm` hold for every element that is named here.
+                    // The assertion in `gemm` guarantees that every element accessed here is in bounds.
                     let from = &a.values[i * a.row + from * a.column..];
                     let tile = Tile {
                         depth,
@@ -147,16 +150,17 @@ impl Kernel for Product<'_> {
                     };
                     if there == width {
                         let c = &mut c[at..];
-                        // SAFETY: n rows of `width` numbers, `stride` apart, lie within c, and depth steps within a and b.
+                        // SAFETY: `n` rows of `width` elements, `stride` apart, are within `c`, and `depth` steps are
+                        // within `a` and `b`.
                         unsafe { rows_of::<V::Single>(n, Tile { c: c.as_mut_ptr(), ..tile }) };
                     } else {
-                        // The last columns are computed beside zeros.
+                        // The last panel is incomplete, so compute it in a zero-padded buffer.
                         let mut own = [[0.0_f32; MOST_COLUMNS]; MOST_ROWS];
                         for (r, own) in own.iter_mut().enumerate().take(n) {
                             own[..there].copy_from_slice(&c[at + r * b.columns..][..there]);
                         }
                         let c_own = own.as_flattened_mut().as_mut_ptr();
-                        // SAFETY: as above, and `own` has room for every tile.
+                        // SAFETY: as above, and `padded` is large enough for any tile.
                         unsafe { rows_of::<V::Single>(n, Tile { c: c_own, stride: MOST_COLUMNS, ..tile }) };
                         for (r, own) in own.iter().enumerate().take(n) {
                             c[at + r * b.columns..][..there].copy_from_slice(&own[..there]);
@@ -169,13 +173,13 @@ impl Kernel for Product<'_> {
     }
 }
 
-/// A tile of so many rows.
+/// Dispatches to the microkernel for a tile of `rows` rows.
 #[inline(always)]
 unsafe fn rows_of<S: Single>(rows: usize, tile: Tile) {
     macro_rules! each {
         ($($n:literal)*) => {
             match rows {
-                // SAFETY: the caller's. No level has tiles of more rows than it says.
+                // SAFETY: guaranteed by the caller. No instruction set uses tiles of more than `S::ROWS` rows.
                 $($n if $n <= S::ROWS => unsafe { sum::<S, $n>(tile) },)*
                 _ => unreachable!("a tile has at most {} rows", S::ROWS),
             }
@@ -184,11 +188,11 @@ unsafe fn rows_of<S: Single>(rows: usize, tile: Tile) {
     each!(1 2 3 4 5 6 7 8 9 10 11 12);
 }
 
-/// The sums of a tile stay in registers from the first k to the last.
+/// Multiplies one tile, keeping its accumulators in registers for the whole loop over `k`.
 #[inline(always)]
 unsafe fn sum<S: Single, const ROWS: usize>(tile: Tile) {
     let Tile { depth, a, row, column, b, c, stride } = tile;
-    // SAFETY, of all below: the caller's.
+    // SAFETY: the caller guarantees that all accesses below are in bounds.
     unsafe {
         let mut sums = [[S::splat(0.0); 2]; ROWS];
         for (r, sums) in sums.iter_mut().enumerate() {
@@ -220,8 +224,8 @@ mod tests {
         (0..count).map(|i| ((i * 7919 + seed * 104_729) % 1_009) as f32 / 504.0 - 1.0).collect()
     }
 
-    /// The definition: one chain an element.
-    #[expect(clippy::disallowed_methods, reason = "the definition")]
+    /// Reference implementation: one chain of fused multiply-adds per element.
+    #[expect(clippy::disallowed_methods, reason = "the reference implementation needs `mul_add`")]
     fn by_hand(a: Matrix<'_>, b: Matrix<'_>, [m, k, n]: [usize; 3], c: &mut [f32]) {
         for i in 0..m {
             for j in 0..n {

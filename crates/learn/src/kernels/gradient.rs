@@ -1,5 +1,7 @@
-//! Loss and gradient of a linear function over the rows of one shard, in one pass over the memory: while
-//! the margins of a chunk are read from there, the sums of the chunk before it come from the cache.
+//! Fused loss and gradient kernel for linear models.
+//!
+//! The kernel makes a single pass over a shard's memory. While it reads one chunk from memory to compute its margins,
+//! it accumulates the gradient of the previous chunk from cache.
 
 use std::mem::swap;
 
@@ -11,25 +13,25 @@ use super::margins::{Linear, begin};
 use super::sweep::{Ahead, Sweep};
 use super::{CHUNK, Chunk, LANES, Rows, lane_sum};
 
-/// Sums over the rows of a shard.
+/// The loss and gradient, summed over the rows of a shard.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Gradient {
     /// Σ weight · loss.
     pub loss: f64,
-    /// Σ r, with r = weight × slope of the loss: the gradient of the intercept.
+    /// The gradient of the intercept: Σ r, where r is the sample weight times the derivative of the loss.
     pub residual: f64,
-    /// Σ r · (x_j − shift_j) per numeric slot, Σ r · x_j per other slot.
+    /// Σ r · (x_j − shift_j) for each numeric feature, and Σ r · x_j for all other features.
     pub sums: Vec<f64>,
 }
 
-/// Loss and gradient of `linear` over all rows of a design.
+/// Computes the loss and gradient of `linear` over all rows of a design matrix.
 ///
 /// # Panics
-/// If the lengths of rows, design and linear function differ.
+/// Panics if the dimensions of `rows`, `design` and `linear` do not match.
 pub fn gradient(level: Level, loss: Loss, design: &Design<'_>, linear: Linear<'_>, rows: Rows<'_>) -> Gradient {
     rows.check(design);
-    assert_eq!(linear.weight.len(), design.width, "a weight a slot");
-    assert_eq!(linear.shift.len(), design.width, "a shift a slot");
+    assert_eq!(linear.weight.len(), design.width, "expected one weight per feature");
+    assert_eq!(linear.shift.len(), design.width, "expected one shift per feature");
     level.run(Fused { loss, design, linear, rows })
 }
 
@@ -50,7 +52,7 @@ impl Kernel for Fused<'_> {
         let (mut margin, mut residual) = (&mut one, &mut other);
         let (mut loss_lanes, mut total) = ([0.0; LANES], [0.0; LANES]);
         let (mut sums, mut ahead) = (Sums::new(design), Ahead::some(design));
-        // A chunk's margins are computed in one sweep with the sums of the chunk before it.
+        // One sweep computes the margins of the current chunk and the gradient sums of the previous chunk.
         let (mut at, mut before) = (0, 0);
         while at < design.rows {
             let n = CHUNK.min(design.rows - at);

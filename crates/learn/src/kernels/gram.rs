@@ -1,8 +1,10 @@
-//! Loss, gradient and Hessian of a linear function over the rows of one shard: `T'WT` of the columns
-//! `[1, t_1 … t_p]` with t = (x − shift) · scale, by chunks made dense and multiplied by √W. With the squared
-//! loss at a fixed point this is the Gram matrix and its right-hand side.
+//! Loss, gradient and Hessian kernel for linear models.
+//!
+//! The Hessian is `T'WT` for the columns `[1, t_1 … t_p]`, where t = (x − shift) · scale. Each chunk of rows is
+//! converted to dense form and multiplied by √W. For the squared loss, this yields the Gram matrix and the right-hand
+//! side of the normal equations.
 
-#![expect(clippy::needless_range_loop, reason = "one index, in several arrays and in the register's part of a block")]
+#![expect(clippy::needless_range_loop, reason = "one index addresses several arrays and selects the register within a block")]
 
 use super::design::{Design, Term};
 use super::level::{Kernel, Level, Vector};
@@ -19,23 +21,24 @@ pub struct SecondOrder {
     pub loss: f64,
     /// Σ r · t, p + 1 values.
     pub gradient: Vec<f64>,
-    /// Σ curvature · t t', upper triangle by rows, (p + 1)(p + 2) / 2 values.
+    /// Σ h · t t', where h is the weighted second derivative of the loss. Stored as a row-major upper triangle of (p +
+    /// 1)(p + 2) / 2 values.
     pub hessian: Vec<f64>,
 }
 
-/// Shift and scale of every slot, slots of categories and sparse columns included.
+/// The shift and scale of every feature, including those of categorical and sparse columns.
 #[derive(Debug, Clone, Copy)]
 pub struct Affine<'a> {
-    /// Subtracted first.
+    /// Subtracted from the value first.
     pub shift: &'a [f64],
-    /// Multiplied then.
+    /// Multiplies the shifted value.
     pub scale: &'a [f64],
 }
 
-/// Loss, gradient and Hessian at `linear` over all rows of a design.
+/// Computes the loss, gradient and Hessian at `linear` over all rows of a design matrix.
 ///
 /// # Panics
-/// If the lengths of rows, design, linear function and affine map differ.
+/// Panics if the dimensions of `rows`, `design`, `linear` and `affine` do not match.
 pub fn second_order(
     level: Level,
     loss: Loss,
@@ -46,7 +49,7 @@ pub fn second_order(
 ) -> SecondOrder {
     rows.check(design);
     let lengths = [linear.weight.len(), linear.shift.len(), affine.shift.len(), affine.scale.len()];
-    assert_eq!(lengths, [design.width; 4], "a value a slot");
+    assert_eq!(lengths, [design.width; 4], "expected one value per feature");
     level.run(Fused { loss, design, linear, affine, rows })
 }
 
@@ -58,10 +61,10 @@ struct Fused<'a> {
     rows: Rows<'a>,
 }
 
-/// A dense column of a chunk: as it is transformed, then times √curvature; rows past the end are 0.
+/// One dense column of a chunk. It holds the transformed values, which are then multiplied by √h. Padding rows are 0.
 type Dense = Chunk;
 
-/// Rows of the triangle that are computed together.
+/// The number of rows of the Hessian that are computed together.
 const BAND: usize = 4;
 
 impl Kernel for Fused<'_> {
@@ -100,8 +103,8 @@ impl Kernel for Fused<'_> {
     }
 }
 
-/// Columns of rows `at..at + n`, transformed and weighed; column 0 is 1. Adds their products with the
-/// residual to the gradient.
+/// Fills `dense` with the transformed and weighted columns of rows `at..at + n`, and adds their dot products with the
+/// residual to `gradient`. Column 0 is the intercept.
 #[inline(always)]
 fn fill<V: Vector>(
     design: &Design<'_>,
@@ -147,7 +150,7 @@ fn fill<V: Vector>(
     }
 }
 
-/// Rows without an entry.
+/// Fills each column with the transformed value of 0, which applies to rows without an entry.
 #[inline(always)]
 fn absent(map: impl Fn(usize) -> (f64, f64), dense: &mut [Dense]) {
     for (j, column) in dense.iter_mut().enumerate() {
@@ -156,26 +159,27 @@ fn absent(map: impl Fn(usize) -> (f64, f64), dense: &mut [Dense]) {
     }
 }
 
-/// Entries of rows over what rows without one hold.
+/// Adds the scaled sparse entries to columns prepared by `fill_implicit_zeros`.
 #[inline(always)]
 fn present(map: impl Fn(usize) -> (f64, f64), offsets: &[u32], entries: &[impl Entry], dense: &mut [Dense]) {
     for (i, ends) in offsets.windows(2).enumerate() {
         for entry in &entries[ends[0] as usize..ends[1] as usize] {
-            // Added, since a slot may come twice in a row.
+            // Add instead of assigning, because a feature index may occur twice in one row.
             dense[entry.slot()].as_flattened_mut()[i] += entry.value() * map(entry.slot()).1;
         }
     }
 }
 
-/// What the rows of a chunk weigh: 0 past the end.
+/// The residuals and Hessian weights of the rows of a chunk. Padding rows are 0.
 struct Weigh<'a> {
     residual: &'a Dense,
-    /// √curvature: the Hessian is the plain product of the columns times this.
+    /// The square root of each row's second derivative. Scaling the columns by it makes the Hessian a plain Gram
+    /// matrix.
     root: &'a Dense,
 }
 
 impl Weigh<'_> {
-    /// Weighs columns in place; adds to each one's gradient.
+    /// Adds each column's dot product with the residual to `gradient`, and weights the column in place.
     #[inline(always)]
     fn columns<V: Vector>(&self, dense: &mut [Dense], gradient: &mut [f64]) {
         for (column, gradient) in dense.iter_mut().zip(gradient) {
@@ -193,7 +197,7 @@ impl Weigh<'_> {
         }
     }
 
-    /// A column of stored numbers, transformed and weighed; gives its product with the residual.
+    /// Writes a transformed and weighted numeric column to `out`, and returns its dot product with the residual.
     #[inline(always)]
     fn numbers<V: Vector, T: Number>(&self, x: &[T], (shift, scale): (f64, f64), out: &mut Dense) -> f64 {
         let (blocks, tail) = x.as_chunks::<LANES>();
@@ -222,8 +226,7 @@ impl Weigh<'_> {
     }
 }
 
-/// Adds the chunk's products to the packed upper triangle. While it computes, the memory is asked for the
-/// next chunk.
+/// Adds the chunk's column products to the packed upper triangle, while prefetching the next chunk.
 #[inline(always)]
 fn triangle<V: Vector>(dense: &[Dense], out: &mut [f64], ahead: &mut Ahead) {
     let mut rest = out;
@@ -247,14 +250,14 @@ fn triangle<V: Vector>(dense: &[Dense], out: &mut [f64], ahead: &mut Ahead) {
     }
 }
 
-/// Adds the products of the first `R` columns with all to `out`: of column `r` with those from `r` on.
+/// Adds the dot products of each of the first `R` columns with itself and all later columns to `out`.
 #[inline(always)]
 fn band<V: Vector, const R: usize>(columns: &[Dense], mut out: [&mut [f64]; R], ahead: &mut Ahead) {
     let mut c = 0;
     while c < columns.len() {
         ahead.ask();
-        // At the corner fewer rows, since half a tile lies below the diagonal; then as many columns as leave
-        // room for their sums in the registers.
+        // Use fewer rows at the corner, where half of a tile would be below the diagonal. Elsewhere, use as many
+        // columns as there are registers for their accumulators.
         c += match columns.len() - c {
             2.. if R == BAND && c == 0 => {
                 add(tile::<V, 2, 2>(columns, columns), c, &mut out);
@@ -276,8 +279,8 @@ fn band<V: Vector, const R: usize>(columns: &[Dense], mut out: [&mut [f64]; R], 
     }
 }
 
-/// Lanes of the products of `R` columns with `C` others: every one that is read serves several sums, and
-/// independent chains keep the adder busy.
+/// Returns the lane sums of the dot products of `R` columns with `C` other columns. Each load is reused for several
+/// sums, and the independent dependency chains hide the latency of addition.
 #[inline(always)]
 fn tile<V: Vector, const R: usize, const C: usize>(rows: &[Dense], columns: &[Dense]) -> [[[f64; LANES]; C]; R] {
     let (rows, columns) = (&rows[..R], &columns[..C]);
@@ -305,7 +308,7 @@ fn tile<V: Vector, const R: usize, const C: usize>(rows: &[Dense], columns: &[De
     lanes
 }
 
-/// Adds the sums of a tile whose first column is `first`; what lies below the diagonal is dropped.
+/// Adds the sums of a tile whose first column is `first` to `out`, skipping elements below the diagonal.
 #[inline(always)]
 fn add<const R: usize, const C: usize>(lanes: [[[f64; LANES]; C]; R], first: usize, out: &mut [&mut [f64]]) {
     for r in 0..R {
@@ -324,7 +327,7 @@ mod tests {
     use crate::kernels::gradient;
     use crate::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
 
-    /// Nine f32 and three f64 columns, so that sweeps of every width occur, and categories.
+    /// Builds nine `f32` columns, three `f64` columns and a categorical column, which exercises sweeps of every width.
     fn data(rows: usize) -> (Schema, EncodedShard) {
         let value = |i: usize, j: usize| ((i * 7_919 + j * 104_729 + i * j) % 1_009) as f64 / 500.0 - 1.0;
         let mut features = Vec::new();
@@ -342,7 +345,7 @@ mod tests {
         (Schema { features, classes: Vec::new() }, shard)
     }
 
-    /// Row `i` of the design's slots.
+    /// Returns row `i` of the design matrix in dense form.
     fn row(shard: &EncodedShard, i: usize) -> Vec<f64> {
         let mut out: Vec<f64> = shard.columns.iter().filter_map(|c| c.number(i)).collect();
         if let Column::Code(codes) = shard.columns.last().unwrap() {
@@ -355,7 +358,7 @@ mod tests {
         assert!((found - expected).abs() <= 1e-11 * (1.0 + expected.abs()), "{what}: {found}, expected {expected}");
     }
 
-    /// Loss, gradient and Hessian by the plain definition, in the columns `[1, t]`.
+    /// Computes the loss, gradient and Hessian directly from their definitions, for the columns `[1, t]`.
     fn expected(shard: &EncodedShard, linear: Linear<'_>, affine: Affine<'_>, rows: Rows<'_>) -> (f64, Vec<f64>, Vec<f64>) {
         let width = affine.shift.len() + 1;
         let (mut loss, mut gradient, mut hessian) = (0.0, vec![0.0; width], Vec::new());

@@ -1,5 +1,7 @@
-//! Instruction sets at run time: one generic body, compiled once per level, chosen by the caller.
-//! A level changes speed, never bits.
+//! Runtime SIMD dispatch.
+//!
+//! A kernel has one generic body that is compiled once per instruction set, and the caller selects which version runs.
+//! The instruction set affects speed but never the result.
 
 mod single;
 mod vector;
@@ -10,8 +12,8 @@ pub(crate) use vector::{prefetch, prefetch_far, warm};
 
 use crate::algorithm::LearnError;
 
-/// An instruction set that this machine has. Only this module makes one, so that holding a level is
-/// the proof that its instructions may run.
+/// A SIMD instruction set that this CPU supports. Only this module can construct one, so holding a value proves that
+/// its instructions are safe to execute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Level(Kind);
 
@@ -24,31 +26,31 @@ enum Kind {
     Avx512,
 }
 
-/// A computation compiled once per level. `run` and all that it calls must be `#[inline(always)]`,
-/// or its inner loops keep the baseline's instructions.
+/// A computation that is compiled once per instruction set. `run` and everything it calls must be `#[inline(always)]`;
+/// otherwise the inner loops are compiled for the baseline instruction set.
 pub trait Kernel {
-    /// What is left at the end.
+    /// The result of the computation.
     type Output;
-    /// The body; `V` is the level's register, for the loops that are blocked by hand.
+    /// Runs the computation. `V` is the instruction set's register type, for explicitly vectorized loops.
     fn run<V: Vector>(self) -> Self::Output;
 }
 
 impl Level {
-    /// The widest level of this machine.
+    /// Returns the widest instruction set that this CPU supports.
     pub fn detect() -> Level {
         static WIDEST: std::sync::OnceLock<Level> = std::sync::OnceLock::new();
-        *WIDEST.get_or_init(|| *Level::available().last().expect("the baseline is always there"))
+        *WIDEST.get_or_init(|| *Level::available().last().expect("the baseline instruction set is always available"))
     }
 
-    /// Whether the instructions of AVX2 may run.
+    /// Returns whether AVX2 instructions may be used.
     #[cfg(target_arch = "x86_64")]
     pub(crate) fn has_avx2(self) -> bool {
         self.0 >= Kind::Avx2
     }
 
-    /// All levels of this machine, narrowest first.
+    /// Returns all instruction sets that this CPU supports, narrowest first.
     pub fn available() -> Vec<Level> {
-        #[cfg_attr(not(target_arch = "x86_64"), expect(unused_mut, reason = "only x86-64 has more than one level"))]
+        #[cfg_attr(not(target_arch = "x86_64"), expect(unused_mut, reason = "only x86-64 has more than one instruction set"))]
         let mut levels = vec![Level(Kind::Baseline)];
         #[cfg(target_arch = "x86_64")]
         {
@@ -66,17 +68,17 @@ impl Level {
         levels
     }
 
-    /// The level of this name, if the machine has it.
+    /// Returns the instruction set with this name, or an error if this CPU does not support it.
     pub fn named(name: &str) -> Result<Level, LearnError> {
         let levels = Level::available();
         levels.iter().find(|l| l.name() == name).copied().ok_or_else(|| {
             let names: Vec<&str> = levels.iter().map(|l| l.name()).collect();
-            LearnError::param("level", format!("this machine has no instruction set `{name}`"))
-                .hint(format!("it has {}", names.join(", ")))
+            LearnError::param("level", format!("this CPU does not support the instruction set `{name}`"))
+                .hint(format!("supported instruction sets: {}", names.join(", ")))
         })
     }
 
-    /// `sse2` (elsewhere `portable`), `avx2` or `avx512`.
+    /// Returns `sse2` (`portable` on other architectures), `avx2` or `avx512`.
     pub fn name(self) -> &'static str {
         match self.0 {
             Kind::Baseline if cfg!(target_arch = "x86_64") => "sse2",
@@ -88,14 +90,14 @@ impl Level {
         }
     }
 
-    /// Runs the body compiled for this level.
+    /// Runs the version of `kernel` that was compiled for this instruction set.
     pub fn run<K: Kernel>(self, kernel: K) -> K::Output {
         match self.0 {
             #[cfg(target_arch = "x86_64")]
             Kind::Baseline => baseline::<vector::Sse2, K>(kernel),
             #[cfg(not(target_arch = "x86_64"))]
             Kind::Baseline => baseline::<vector::Portable, K>(kernel),
-            // SAFETY: a level exists only where its features were detected.
+            // SAFETY: a `SimdLevel` is only constructed after its CPU features were detected.
             #[cfg(target_arch = "x86_64")]
             Kind::Avx2 => unsafe { avx2::<vector::Avx2, K>(kernel) },
             // SAFETY: as above.
@@ -110,8 +112,8 @@ fn baseline<V: Vector, K: Kernel>(kernel: K) -> K::Output {
     kernel.run::<V>()
 }
 
-// A fused product has other bits than a product and a sum. It is there for `gemm`, which asks for it by name: the compiler fuses
-// nothing by itself.
+// A fused multiply-add rounds differently from a multiplication followed by an addition. FMA is enabled only for
+// `gemm`, which requests it explicitly; the compiler never fuses operations on its own.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2,fma")]
 #[inline(never)]
@@ -137,6 +139,6 @@ mod tests {
             assert_eq!(Level::named(level.name()).unwrap(), level);
         }
         let error = Level::named("mmx").unwrap_err().to_string();
-        assert!(error.contains("no instruction set `mmx`"), "{error}");
+        assert!(error.contains("does not support the instruction set `mmx`"), "{error}");
     }
 }

@@ -1,4 +1,5 @@
-//! Losses of a margin: value, slope and curvature, row by row, without branches.
+//! Loss functions for linear models: the value, gradient and Hessian with respect to the margin, computed without
+//! branches.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,19 +17,20 @@ pub enum Loss {
     Logistic,
 }
 
-/// What a chunk of rows gives.
+/// The input and output buffers for evaluating the loss on a chunk of rows.
 pub(super) struct Linked<'a> {
-    /// In: margins. Out: residuals, weight × slope of the loss.
+    /// Holds the margins on input. On output, holds the residuals: the sample weight times the gradient of the loss.
     pub margin: &'a mut [f64],
-    /// Out, where it is wanted: weight × curvature of the loss.
+    /// Receives the sample weight times the Hessian of the loss, if requested.
     pub curvature: &'a mut [f64],
-    /// Sums of weight × loss.
+    /// Lane sums of the weighted loss.
     pub loss: &'a mut [f64; LANES],
-    /// Sums of the residuals.
+    /// Lane sums of the residuals.
     pub total: &'a mut [f64; LANES],
 }
 
-/// Takes margins of rows `at..` to residuals, and asks the memory for what comes next.
+/// Replaces the margins of the rows starting at `at` with residuals, while prefetching the next rows. Also writes the
+/// Hessians if `CURVATURE` is set.
 #[inline(always)]
 pub(super) fn link<const CURVATURE: bool>(loss: Loss, rows: &Rows<'_>, at: usize, ahead: &mut Ahead, out: Linked<'_>) {
     match loss {
@@ -37,9 +39,9 @@ pub(super) fn link<const CURVATURE: bool>(loss: Loss, rows: &Rows<'_>, at: usize
     }
 }
 
-/// A loss, row by row.
+/// A loss function of a single row.
 trait Row {
-    /// (slope, curvature, value), to be multiplied with the weight.
+    /// Returns the unweighted (gradient, Hessian, loss).
     fn row(margin: f64, y: f64) -> (f64, f64, f64);
 }
 
@@ -58,8 +60,8 @@ struct Logistic;
 impl Row for Logistic {
     #[inline(always)]
     fn row(margin: f64, y: f64) -> (f64, f64, f64) {
-        // s is the margin of the wrong class: loss = ln(1 + e^s), |slope| = sigmoid(s). No cancellation.
-        // By its bit, the sign costs no branch.
+        // With s as the margin of the wrong class, loss = ln(1 + e^s) and |gradient| = sigmoid(s), which avoids
+        // cancellation. Flipping the sign bit avoids a branch.
         let sign = if y > 0.5 { math::SIGN } else { 0 };
         let l = math::logistic(f64::from_bits(margin.to_bits() ^ sign));
         (f64::from_bits(l.sigmoid.to_bits() ^ sign), l.slope, l.softplus)
@@ -83,7 +85,7 @@ fn chunk<R: Row, const CURVATURE: bool>(rows: &Rows<'_>, at: usize, ahead: &mut 
         ahead.ask();
     }
     if !y_tail.is_empty() {
-        // Rows past the end weigh nothing.
+        // Pad the last block with rows of weight 0.
         let (mut y, mut weights, mut margin) = ([0.0; LANES], [0.0; LANES], [0.0; LANES]);
         let n = y_tail.len();
         y[..n].copy_from_slice(y_tail);
@@ -110,7 +112,7 @@ fn by_class(rows: &Rows<'_>, y: &[f64; LANES], weights: &mut [f64; LANES]) {
     }
 }
 
-/// Residuals in place of margins; gives the curvatures.
+/// Replaces the margins of a block with residuals, adds to the lane sums, and returns the weighted Hessians.
 #[inline(always)]
 fn block<R: Row>(
     y: &[f64; LANES],

@@ -1,5 +1,7 @@
-//! Linear predictors: per row, sequentially over the columns. A row's bits never depend on the batch,
-//! on its place in it or on the level; the same function trains and scores.
+//! Margins (raw predictions) of linear models.
+//!
+//! Each row's margin is accumulated in column order, so it does not depend on the batch, the row's position in it, or
+//! the instruction set. Training and scoring use the same function.
 
 use super::CHUNK;
 use super::accumulate::{Sums, ask, later};
@@ -8,26 +10,27 @@ use super::level::{Kernel, Level, Vector};
 use super::sweep::Sweep;
 use crate::entry::Entry;
 
-/// A linear function of the columns as they are stored: `intercept + Σ (x_j − shift_j) · weight_j`.
-/// Slots and sparse entries take no shift (it must be folded into the intercept).
+/// A linear function of the stored columns: `intercept + Σ (x_j − shift_j) · weight_j`.
+///
+/// Categorical and sparse features are not shifted; their shift must be folded into the intercept.
 #[derive(Debug, Clone, Copy)]
 pub struct Linear<'a> {
     /// Added to every row first.
     pub intercept: f64,
-    /// Subtracted from numeric columns, one per slot; 0 for the others.
+    /// The value subtracted from each feature. It is 0 for features that are not numeric columns.
     pub shift: &'a [f64],
-    /// Multiplied then, one per slot.
+    /// The coefficient of each feature.
     pub weight: &'a [f64],
 }
 
-/// Margins of all rows of a design: `offset` (absent: 0) + the linear function.
+/// Writes the margin of each row to `out`: `offset` (0 if `None`) plus the linear function.
 ///
 /// # Panics
-/// If `out`, `offset` or the linear function do not have the design's lengths.
+/// Panics if the dimensions of `out`, `offset` or `linear` do not match `design`.
 pub fn margins(level: Level, design: &Design<'_>, linear: Linear<'_>, offset: Option<&[f64]>, out: &mut [f64]) {
-    assert_eq!(out.len(), design.rows, "a margin a row");
-    assert_eq!(linear.weight.len(), design.width, "a weight a slot");
-    assert_eq!(linear.shift.len(), design.width, "a shift a slot");
+    assert_eq!(out.len(), design.rows, "expected one margin per row");
+    assert_eq!(linear.weight.len(), design.width, "expected one weight per feature");
+    assert_eq!(linear.shift.len(), design.width, "expected one shift per feature");
     level.run(Margins { design, linear, offset, out });
 }
 
@@ -53,14 +56,14 @@ impl Kernel for Margins<'_> {
     }
 }
 
-/// Margins of rows `at..at + out.len()`.
+/// Computes the margins of rows `at..at + out.len()`.
 #[inline(always)]
 pub(super) fn chunk<V: Vector>(design: &Design<'_>, linear: &Linear<'_>, offset: Option<&[f64]>, at: usize, out: &mut [f64]) {
     begin(linear, offset, at, out);
     Sweep { design, linear, next: at, last: 0 }.run::<V, true, false>(out, &[], &mut Sums::none());
 }
 
-/// What a margin is before any column.
+/// Initializes the margins to the intercept plus the offset.
 #[inline(always)]
 pub(super) fn begin(linear: &Linear<'_>, offset: Option<&[f64]>, at: usize, out: &mut [f64]) {
     match offset {
@@ -73,6 +76,7 @@ pub(super) fn begin(linear: &Linear<'_>, offset: Option<&[f64]>, at: usize, out:
     }
 }
 
+/// Adds the weight of each row's category to its margin, starting at row `at`.
 #[inline(always)]
 pub(super) fn coded(codes: &[u32], weights: &[f64], at: usize, out: &mut [f64]) {
     for (o, &code) in out.iter_mut().zip(&codes[at..]) {
@@ -80,6 +84,7 @@ pub(super) fn coded(codes: &[u32], weights: &[f64], at: usize, out: &mut [f64]) 
     }
 }
 
+/// Adds the dot product of each sparse row with `weights` to its margin, starting at row `at`.
 #[inline(always)]
 pub(super) fn sparse(offsets: &[u32], entries: &[impl Entry], weights: &[f64], at: usize, out: &mut [f64]) {
     let later = later(entries, weights.len());

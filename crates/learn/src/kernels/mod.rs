@@ -1,8 +1,13 @@
-//! Kernels: loops over columns as they are stored, in f64, with the same bits at every level.
+//! SIMD kernels over columnar data. They compute in `f64` and give bit-for-bit identical results on every instruction
+//! set.
 //!
-//! Part of the numeric version: sums over rows run in [`LANES`] logical lanes (row `i` of a shard's
-//! segment goes to lane `i % LANES`), lanes are added in the fixed order of [`lane_sum`], rows are taken
-//! in chunks of [`CHUNK`], no product is fused but in [`gemm`], sums over slots and sparse entries run in row order.
+//! The order of operations is part of the numeric version:
+//!
+//! * Sums over rows use [`LANES`] logical lanes. Row `i` of a shard's data split goes to lane `i % LANES`.
+//! * Lanes are added in the fixed order of [`lane_sum`].
+//! * Rows are processed in chunks of [`CHUNK`].
+//! * Only [`gemm`] uses fused multiply-add.
+//! * Sums over categorical and sparse columns are computed in row order.
 
 use std::ops::{Deref, DerefMut};
 
@@ -31,14 +36,14 @@ pub use self_test::{self_test, self_test_at};
 pub use softmax::softmax;
 pub use survey::{Moments, SparseSums, Survey, survey};
 
-/// Rows that a kernel takes at a time: small enough that a block of columns stays in the cache.
+/// The number of rows that a kernel processes at a time. It is small enough for a block of columns to stay in cache.
 pub const CHUNK: usize = 512;
-/// Logical lanes of a sum over rows.
+/// The number of logical lanes in a sum over rows.
 pub const LANES: usize = 16;
-/// Most registers that hold a number a lane.
+/// The maximum number of SIMD registers needed to hold one value per lane.
 const MOST_PARTS: usize = LANES / 2;
 
-/// A number for every row of a chunk. It begins with a line of the cache, so that no register is read from two.
+/// One value for each row of a chunk. It is aligned so that no SIMD load straddles two cache lines.
 #[derive(Clone, Copy)]
 #[repr(align(64))]
 struct Chunk([[f64; LANES]; CHUNK / LANES]);
@@ -63,14 +68,14 @@ impl DerefMut for Chunk {
     }
 }
 
-/// What is known of the rows of a design beside their features.
+/// The per-row targets, weights and offsets that accompany a design matrix.
 #[derive(Debug, Clone, Copy)]
 pub struct Rows<'a> {
-    /// What is learnt.
+    /// The target values.
     pub target: &'a [f64],
-    /// Row weights; absent: all 1.
+    /// Sample weights. `None` means that all are 1.
     pub weight: Option<&'a [f64]>,
-    /// Added to the margin; absent: all 0.
+    /// Offsets added to the margin. `None` means that all are 0.
     pub offset: Option<&'a [f64]>,
     /// Multiplies the weights of rows with target 0 and 1.
     pub class_weight: Option<[f64; 2]>,
@@ -79,17 +84,17 @@ pub struct Rows<'a> {
 impl Rows<'_> {
     fn check(&self, design: &Design<'_>) {
         let lengths = [Some(self.target), self.weight, self.offset].map(|x| x.map_or(design.rows, <[f64]>::len));
-        assert_eq!(lengths, [design.rows; 3], "a value a row");
+        assert_eq!(lengths, [design.rows; 3], "expected one value per row");
     }
 }
 
-/// A stored number.
+/// The element type of a numeric column: `f32` or `f64`.
 pub(crate) trait Number: Copy {
-    /// Its value.
+    /// Converts the value to `f64`.
     fn number(self) -> f64;
-    /// Values of a part of a block.
+    /// Loads register `part` of a block of lanes.
     fn load<V: Vector>(block: &[Self; LANES], part: usize) -> V;
-    /// The column, if it holds such numbers.
+    /// Returns the column's values if it has this element type.
     fn of<'a>(term: &Term<'a>) -> Option<&'a [Self]>;
 }
 
@@ -127,7 +132,7 @@ impl Number for f64 {
     }
 }
 
-/// The lanes of a sum in one: halves are added until one is left.
+/// Returns the horizontal sum of the lanes, computed by repeatedly adding the upper half to the lower half.
 #[inline(always)]
 pub fn lane_sum(lanes: &[f64; LANES]) -> f64 {
     let mut sums = *lanes;

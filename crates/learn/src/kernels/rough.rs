@@ -1,33 +1,36 @@
-//! Logistic loss, gradient and Hessian of several linear functions in one pass, to seven digits: numeric columns are standardised into f32
-//! once for all functions, and short sums in f32 are gathered in f64. Searches compare models by it; none that is kept is fitted so.
+//! Single-precision logistic loss, gradient and Hessian for several linear models in one pass.
+//!
+//! Numeric columns are standardized to `f32` once for all models. Short runs are summed in `f32` and then accumulated
+//! in `f64`, which gives about seven significant digits. Hyperparameter searches use this kernel to compare models; the
+//! final model is never fitted with it.
 
 use super::level::{Kernel, Level, Vector, prefetch_far};
 use super::{Affine, Design, LANES, Rows, SecondOrder, Term, lane_sum};
 
-/// Rows at a time: some dozens of columns stay in the nearest cache.
+/// The number of rows per tile, chosen so that a few dozen columns fit in the L1 cache.
 const ROWS: usize = 128;
-/// Rows whose margins stay in registers.
+/// The number of rows whose margins are held in registers at once.
 const STRIP: usize = 64;
-/// Tiles that are summed in f32.
+/// The number of tiles summed in `f32` before the sums are flushed to `f64`.
 const SHORT: usize = 16;
 
-/// A number for every row at hand.
+/// One value for each row of the current tile.
 #[derive(Clone, Copy)]
 #[repr(align(64))]
 struct Tile([f32; ROWS]);
 
-/// A linear function of the columns `[1, t_1 … t_p]`, and what is wanted of it.
+/// A linear model over the columns `[1, t_1 … t_p]` to evaluate.
 pub struct Asked {
-    /// p + 1 values.
+    /// The p + 1 coefficients, starting with the intercept.
     pub coefficients: Vec<f64>,
-    /// The Hessian, estimated from one in so many of the rows that are read; absent: it stays empty.
+    /// If `Some(k)`, the Hessian is estimated from one in `k` of the rows that are read. If `None`, it is left empty.
     pub hessian_of: Option<usize>,
 }
 
-/// The sums of each function over all rows of a design, estimated from one row in `every`.
+/// Estimates each model's loss, gradient and Hessian over all rows of a design matrix, reading one in `every` rows.
 ///
 /// # Panics
-/// If a column is not numeric, or lengths differ.
+/// Panics if a column is not numeric or the dimensions do not match.
 pub fn logistic(
     level: Level,
     design: &Design<'_>,
@@ -44,17 +47,17 @@ struct Rough<'a> {
     design: &'a Design<'a>,
     affine: Affine<'a>,
     rows: Rows<'a>,
-    /// Rows from one tile to the next.
+    /// The distance in rows between the starts of consecutive tiles.
     stride: usize,
     asked: &'a [Asked],
 }
 
-/// Of one function: its loss, gradient and Hessian, one behind the other.
+/// The accumulators of one model. Both vectors hold the loss, then the gradient, then the Hessian.
 struct Sums {
     coefficients: Vec<f32>,
     short: Vec<[f32; LANES]>,
     long: Vec<f64>,
-    /// Rows in the Hessian.
+    /// The number of rows included in the Hessian.
     seen: usize,
 }
 
@@ -73,6 +76,7 @@ impl Sums {
         }
     }
 
+    /// Scales the sums from the `read` sampled rows up to all `rows`.
     fn finish(self, read: usize, rows: usize) -> SecondOrder {
         let (gradient, hessian) = self.long[1..].split_at(self.coefficients.len());
         let of_all = |seen: usize| move |sum: &f64| sum * (rows as f64 / seen.max(1) as f64);
@@ -130,7 +134,7 @@ impl Rough<'_> {
             let (shift, scale) = (self.affine.shift[*slot], self.affine.scale[*slot]);
             match term {
                 Term::F32(x) => {
-                    // What of the shift an f32 cannot hold is taken off afterwards.
+                    // Split the shift into its nearest `f32` and the remainder, and subtract them in turn.
                     let (near, rest) = (shift as f32, (shift - f64::from(shift as f32)) as f32);
                     for (t, x) in out.0.iter_mut().zip(self.ahead(&x[at..at + n])) {
                         *t = (x - near - rest) * scale as f32;
@@ -146,7 +150,8 @@ impl Rough<'_> {
         }
     }
 
-    /// What makes a margin that of the wrong class, weights and offsets. Rows past the end weigh nothing.
+    /// Returns the signs, weights and offsets of a tile. The sign turns a margin into that of the wrong class. Padding
+    /// rows have weight 0.
     #[inline(always)]
     fn roles(&self, at: usize, n: usize) -> [Tile; 3] {
         let [mut sign, mut weight, mut offset] = [Tile([0.0; ROWS]); 3];
@@ -163,7 +168,7 @@ impl Rough<'_> {
         [sign, weight, offset]
     }
 
-    /// Asks the memory for the tile after the next: the next one would not be there in time.
+    /// Prefetches two tiles ahead, because the next tile would not arrive in time. Returns `rows` unchanged.
     #[inline(always)]
     fn ahead<'r, T>(&self, rows: &'r [T]) -> &'r [T] {
         for line in (0..ROWS * size_of::<T>()).step_by(64) {
@@ -187,7 +192,7 @@ fn margins(columns: &[Tile], coefficients: &[f32], offset: &Tile, out: &mut Tile
     }
 }
 
-/// Adds the product with each column to its lanes.
+/// Adds the dot product of `left` with each column to that column's lanes in `sums`.
 #[inline(always)]
 fn products(left: &Tile, columns: &[Tile], sums: &mut [[f32; LANES]]) {
     for (right, lanes) in columns.iter().zip(sums) {
@@ -203,7 +208,9 @@ fn products(left: &Tile, columns: &[Tile], sums: &mut [[f32; LANES]]) {
     }
 }
 
-/// ln(1 + e^s) with its two derivatives: e = e^−|s| by Taylor's series after Cody and Waite's reduction, ln(1 + e) = 2 artanh(e / (2 + e)).
+/// Returns ln(1 + e^s) and its first two derivatives.
+///
+/// It computes e = e^−|s| with Cody-Waite range reduction and a Taylor series, then ln(1 + e) = 2 artanh(e / (2 + e)).
 #[inline(always)]
 fn softplus(s: f32) -> (f32, f32, f32) {
     const ROUND: f32 = 12_582_912.0;
@@ -218,7 +225,7 @@ fn softplus(s: f32) -> (f32, f32, f32) {
     (log + if s > 0.0 { s } else { 0.0 }, if s > 0.0 { large } else { e * large }, e * large * large)
 }
 
-/// By Estrin's scheme, the lowest power first.
+/// Evaluates a polynomial with Estrin's scheme. The coefficients are in ascending order of power.
 #[inline(always)]
 fn polynomial(x: f32, c: [f32; 8]) -> f32 {
     let square = x * x;
@@ -249,10 +256,10 @@ mod tests {
             assert_eq!(found[1], SecondOrder { hessian: Vec::new(), ..found[0].clone() });
             let flat = |s: &SecondOrder| [&[s.loss][..], &s.gradient, &s.hessian].concat();
             let is_near = |(a, b): (f64, f64)| (a - b).abs() < 3e-7 * (5_001.0 + b.abs());
-            assert!(flat(&found[0]).into_iter().zip(flat(&exact)).all(is_near), "{found:?} beside {exact:?}");
+            assert!(flat(&found[0]).into_iter().zip(flat(&exact)).all(is_near), "{found:?}, expected {exact:?}");
             let part = &logistic(Level::detect(), &design, affine, rows, 3, &asked)[0];
             let ratios = [part.loss / exact.loss, part.hessian[0] / exact.hessian[0]];
-            // Of the steepest function a few rows have all the curvature.
+            // For the steepest model, a few rows dominate the Hessian, so the sampling error is larger.
             let most = if b > 1.0 { 0.6 } else { 0.3 };
             assert!(ratios.iter().all(|ratio| (1e-6..most).contains(&(ratio - 1.0).abs())), "{ratios:?}");
         }

@@ -1,5 +1,7 @@
-//! A hash over the kernels' outputs on fixed inputs. Workers send it when they join: one that differs
-//! is a machine whose numbers cannot be mixed with the others'.
+//! Numeric self-test: a hash of the kernels' outputs on fixed inputs.
+//!
+//! Workers send the hash when they join. A different hash means that the machine's results cannot be combined with
+//! those of the others.
 
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -7,18 +9,18 @@ use super::gemm::{Matrix, Packed, gemm};
 use super::{Affine, Design, Level, Linear, Loss, Rows, gradient, margins, second_order, survey};
 use crate::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
 
-/// Rows of the fixed input: two whole chunks and a tail that fills no lane block.
+/// The number of test rows: two full chunks, plus a remainder that is not a multiple of the lane count.
 const ROWS: usize = 1_111;
 
-/// 32 hex digits, the same on every machine that may take part.
+/// Returns the self-test hash as 32 hex digits. It must be the same on every machine of a cluster.
 pub fn self_test() -> String {
     self_test_at(Level::detect())
 }
 
-/// [`self_test`] at a given level.
+/// Runs [`self_test`] with the given instruction set.
 pub fn self_test_at(level: Level) -> String {
     let (schema, shard) = fixed_input();
-    let design = Design::new(&schema, &shard, 0..ROWS).expect("the fixed input follows its schema");
+    let design = Design::new(&schema, &shard, 0..ROWS).expect("the fixed input matches its schema");
     let weight: Vec<f64> = (0..design.width).map(|j| 0.3 - 0.07 * j as f64).collect();
     let shift: Vec<f64> = (0..design.width).map(|j| if j < 7 { 0.11 * j as f64 } else { 0.0 }).collect();
     let linear = Linear { intercept: -0.2, shift: &shift, weight: &weight };
@@ -58,7 +60,7 @@ pub fn self_test_at(level: Level) -> String {
     format!("{:032x}", xxh3_128(&bytes))
 }
 
-/// A fixed number in [−1, 1) by whole-number arithmetic.
+/// Returns a deterministic pseudorandom number in [−1, 1), generated with integer arithmetic.
 fn number(i: usize, column: usize) -> f64 {
     let mut x = (i as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (column as u64).wrapping_mul(0xd1b5_4a32_d192_ed03);
     x ^= x >> 31;
@@ -67,7 +69,7 @@ fn number(i: usize, column: usize) -> f64 {
     (x >> 11) as f64 / 4_503_599_627_370_496.0 - 1.0
 }
 
-/// Five f32 columns, two f64, categories with "no slot", a sparse column.
+/// Builds five `f32` columns, two `f64` columns, a categorical column with unknown categories, and a sparse column.
 fn fixed_input() -> (Schema, EncodedShard) {
     let mut features = Vec::new();
     let mut columns = Vec::new();
@@ -101,7 +103,7 @@ mod tests {
 
     #[test]
     fn every_level_gives_the_pinned_hash() {
-        // A change of this hash is a change of the numeric version.
+        // If this hash changes, the numeric version must change too.
         for level in Level::available() {
             assert_eq!(self_test_at(level), "d2b4cc4e15ff5e6a5faaab0279035ef6", "{}", level.name());
         }

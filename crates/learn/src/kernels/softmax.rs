@@ -1,5 +1,7 @@
-//! Loss and gradient of a linear function for each of many classes: −ln of the probability e^f_y / Σ e^f, in f64. Numbers of some rows are
-//! widened and shifted once for all classes, and stay in the nearest cache from the margins to the sums.
+//! Softmax cross-entropy loss and gradient for multiclass linear models, in `f64`.
+//!
+//! A row's loss is −ln(e^f_y / Σ e^f). Each tile of rows is widened and shifted once for all classes, and stays in the
+//! L1 cache between the forward and backward passes.
 
 use super::design::{Design, Term};
 use super::level::{Kernel, Level, Vector};
@@ -7,12 +9,12 @@ use super::margins::Linear;
 use super::{LANES, Number, accumulate, lane_sum, margins};
 use crate::math;
 
-/// Blocks of rows between margins and sums.
+/// The number of lane blocks per tile.
 const BLOCKS: usize = 8;
-/// Most classes whose sums are in registers at a time.
+/// The maximum number of classes whose accumulators are held in registers at once.
 const MOST: usize = 4;
 
-/// A number for each row of some blocks. It begins with a line of the cache, so that no register is read from two.
+/// One value for each row of a tile. It is aligned so that no SIMD load straddles two cache lines.
 #[derive(Clone, Copy)]
 #[repr(align(64))]
 struct Rows([[f64; LANES]; BLOCKS]);
@@ -21,24 +23,26 @@ impl Rows {
     const ZERO: Self = Self([[0.0; LANES]; BLOCKS]);
 }
 
-/// Sums over the rows of a shard.
+/// The softmax loss and gradient, summed over the rows of a shard.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Softmax {
     /// Σ weight.
     pub weight: f64,
     /// Σ weight · loss.
     pub loss: f64,
-    /// Σ r of each class, with r = weight · (probability − 1 for its own rows).
+    /// Σ r for each class, where r = weight · (probability − y), and y is 1 for rows of that class and 0 otherwise.
     pub residuals: Vec<f64>,
-    /// Σ r · (x_j − shift_j) per numeric slot, Σ r · x_j per other slot: class after class.
+    /// Σ r · (x_j − shift_j) for each numeric feature, and Σ r · x_j for all other features, in class-major order.
     pub sums: Vec<f64>,
 }
 
-/// Loss and gradient of a function for each class over the rows of a design, or over one of so many blocks of 128 rows; `target` holds the number of
-/// each row's class, `weight` (absent: 1) those of the rows.
+/// Computes the loss and gradient of one linear function per class.
+///
+/// Only one in `tile_stride` tiles of 128 rows is read, so pass 1 for all rows. `target` holds each row's class index,
+/// and `weight` holds the sample weights (1 if `None`).
 ///
 /// # Panics
-/// If the lengths of rows, design and functions differ, or the functions' shifts.
+/// Panics if the dimensions do not match or the functions have different shifts.
 pub fn softmax(
     level: Level,
     design: &Design<'_>,
@@ -48,10 +52,10 @@ pub fn softmax(
     class_weight: &[f64],
     one_of: usize,
 ) -> Softmax {
-    assert!(target.len() == design.rows && weight.is_none_or(|weight| weight.len() == design.rows), "a value a row");
-    assert!(functions.iter().all(|f| [f.weight.len(), f.shift.len()] == [design.width; 2]), "a weight and a shift a slot");
-    assert!(functions.windows(2).all(|pair| pair[0].shift == pair[1].shift), "all classes shift alike");
-    assert_eq!(functions.len(), class_weight.len(), "a factor a class");
+    assert!(target.len() == design.rows && weight.is_none_or(|weight| weight.len() == design.rows), "expected one value per row");
+    assert!(functions.iter().all(|f| [f.weight.len(), f.shift.len()] == [design.width; 2]), "expected one weight and one shift per feature");
+    assert!(functions.windows(2).all(|pair| pair[0].shift == pair[1].shift), "all classes must use the same shifts");
+    assert_eq!(functions.len(), class_weight.len(), "expected one class weight per class");
     level.run(Classes { design, functions, target, weight, class_weight, one_of })
 }
 
@@ -69,7 +73,7 @@ impl Kernel for Classes<'_> {
 
     #[inline(always)]
     fn run<V: Vector>(self) -> Softmax {
-        // Groups of like size, so that few classes are computed that are none.
+        // Use groups of similar size to minimize the padding in the last group.
         match self.functions.len().div_ceil(self.functions.len().div_ceil(MOST).max(1)) {
             0 | 1 => self.grouped::<V, 1>(),
             2 => self.grouped::<V, 2>(),
@@ -87,7 +91,7 @@ impl Classes<'_> {
         let is_number = |term: &Term<'_>| matches!(term, Term::F32(_) | Term::F64(_));
         let numbers: Vec<_> = design.terms.iter().filter(|(_, term)| is_number(term)).collect();
         let others: Vec<_> = design.terms.iter().filter(|(_, term)| !is_number(term)).collect();
-        // A group's weights of each slot; classes beyond the last weigh nothing.
+        // Arrange the coefficients by class group and feature. Padding classes get a coefficient of 0.
         let of = |class: usize, slot: usize| functions.get(class).map_or(0.0, |f| f.weight[slot]);
         let of_group = |group: usize| numbers.iter().map(move |(slot, _)| std::array::from_fn(|g| of(group * G + g, *slot)));
         let weights: Vec<[f64; G]> = (0..groups).flat_map(of_group).collect();
@@ -131,7 +135,7 @@ impl Classes<'_> {
                 let rows = LANES.min(at + n - first);
                 let (mut class, mut weights) = ([0.0; LANES], [0.0; LANES]);
                 class[..rows].copy_from_slice(&target[first..first + rows]);
-                // Rows past the end weigh nothing.
+                // Padding rows keep a weight of 0.
                 for lane in 0..rows {
                     weights[lane] = weight.map_or(1.0, |weight| weight[first + lane]) * class_weight[class[lane] as usize];
                     seen[lane] += weights[lane];
@@ -139,7 +143,7 @@ impl Classes<'_> {
                 link(&mut margin[..classes], block, &class, &weights, &mut loss, &mut totals);
             }
             for (residuals, sums) in margin.chunks_exact(G).zip(sums.chunks_exact_mut(numbers.len().max(1))) {
-                // Loops: a closure would have the baseline's instructions.
+                // Use a loop, because a closure would be compiled for the baseline instruction set.
                 for (x, sums) in x.iter().zip(sums) {
                     backward::<V, G>(x, residuals, blocks, sums);
                 }
@@ -181,7 +185,7 @@ fn widened<T: Number>(to: &mut [f64], column: &[T], shift: f64) {
     }
 }
 
-/// Margins of a group of classes: `start` + Σ weight · x, slot after slot.
+/// Computes the margins of a group of classes: `start` + Σ weight · x, in feature order.
 #[inline(always)]
 fn forward<V: Vector, const G: usize>(x: &[Rows], weights: &[[f64; G]], start: [f64; G], blocks: usize, margins: &mut [Rows]) {
     for block in 0..blocks {
@@ -207,7 +211,7 @@ fn forward<V: Vector, const G: usize>(x: &[Rows], weights: &[[f64; G]], start: [
     }
 }
 
-/// Adds Σ residual · x of a group of classes, lane by lane.
+/// Adds Σ residual · x to the lane sums of a group of classes.
 #[inline(always)]
 fn backward<V: Vector, const G: usize>(x: &Rows, residuals: &[Rows], blocks: usize, sums: &mut [[f64; LANES]; G]) {
     for part in (0..V::PARTS).step_by(2) {
@@ -229,7 +233,7 @@ fn backward<V: Vector, const G: usize>(x: &Rows, residuals: &[Rows], blocks: usi
     }
 }
 
-/// Residuals in place of the margins of a block.
+/// Replaces the margins of a block with residuals, and adds to the lane sums of the loss and the residuals.
 #[inline(always)]
 fn link(
     margins: &mut [Rows],

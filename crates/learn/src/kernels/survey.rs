@@ -1,7 +1,8 @@
-//! The first look at the rows of a shard: weight, mean and squared deviations per slot and class, and
-//! counts of everything that a fit cannot take. Mean first, deviations then, so that nothing cancels.
-//! The sweeps over a numeric column are in [`columns`]. Of slots of sparse columns, of which there may be millions, two
-//! sums are enough.
+//! Summary statistics of a shard, computed before fitting.
+//!
+//! For each feature and class, this computes the weight, mean and sum of squared deviations. It also counts invalid
+//! values. A two-pass algorithm (mean first, then deviations) avoids cancellation; the passes over numeric columns are
+//! in [`columns`]. Sparse columns may have millions of features, so only two sums are stored for each of those.
 
 mod columns;
 mod pooled;
@@ -15,7 +16,7 @@ use super::level::{Kernel, Level, Vector};
 use super::{LANES, Number, Rows, lane_sum};
 use crate::algorithm::Merge;
 
-/// Weighted mean and deviations of every slot that is not of a sparse column, and of target − offset as the last entry.
+/// The weighted mean and sum of squared deviations of each non-sparse feature. The last entry is for `target - offset`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Moments {
     /// Σ w.
@@ -26,7 +27,7 @@ pub struct Moments {
     pub deviation: Vec<f64>,
 }
 
-/// Sums over the rows for every slot of a sparse column, column after column.
+/// Sums over rows for each feature of the sparse columns, in column order.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct SparseSums {
     /// Σ w x.
@@ -35,24 +36,24 @@ pub struct SparseSums {
     pub squares: Vec<f64>,
 }
 
-/// What a fit has to know of its rows before it starts.
+/// The statistics of the training rows that a fit needs before it starts.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Survey {
     /// Number of rows.
     pub rows: u64,
-    /// One, or one per class (negative, positive).
+    /// The moments of all rows, or of each class (negative, then positive).
     pub classes: Vec<Moments>,
-    /// Smallest value of each slot that is not of a sparse column, where the weight is positive.
+    /// The minimum of each non-sparse feature, over the rows with positive weight.
     pub low: Vec<f64>,
-    /// The largest one.
+    /// The maximum of each non-sparse feature, over the rows with positive weight.
     pub high: Vec<f64>,
-    /// Slots of sparse columns: over all rows, or over those of each class if classes are weighted.
+    /// The sums of sparse features: over all rows, or per class if classes are weighted.
     pub sparse: Vec<SparseSums>,
-    /// Missing or infinite values of each column of the schema.
+    /// The number of missing or infinite values in each column of the schema.
     pub bad_values: Vec<u64>,
     /// Missing or infinite targets.
     pub bad_targets: u64,
-    /// Targets other than 0 and 1, where there are classes.
+    /// The number of targets other than 0 and 1, for classification.
     pub odd_targets: u64,
     /// Missing, infinite or negative weights.
     pub bad_weights: u64,
@@ -60,17 +61,18 @@ pub struct Survey {
     pub bad_offsets: u64,
 }
 
-/// Surveys all rows of a design, with `classes` 1 or 2; `apart`: slots of sparse columns by class, too.
+/// Computes the statistics of all rows of a design matrix. `classes` is 1 or 2. If `sparse_by_class` is set, the sums
+/// of sparse features are also computed per class.
 ///
 /// # Panics
-/// If the lengths of rows and design differ.
+/// Panics if the lengths of `rows` and `design` differ.
 pub fn survey(level: Level, classes: usize, apart: bool, design: &Design<'_>, rows: Rows<'_>) -> Survey {
     rows.check(design);
     level.run(Look { classes, apart, design, rows })
 }
 
 impl Survey {
-    /// Returns the vectors that have one sum per slot of a sparse column.
+    /// Returns the vectors that hold one sum per sparse feature.
     pub(crate) fn select_sparse_sums(&mut self) -> Vec<&mut Vec<f64>> {
         self.sparse.iter_mut().flat_map(|sums| [&mut sums.linear, &mut sums.squares]).collect()
     }
@@ -85,7 +87,7 @@ impl Merge for SparseSums {
 }
 
 impl Merge for Moments {
-    /// Chan, Golub and LeVeque (1979).
+    /// Merges with the pairwise update formula of Chan, Golub and LeVeque (1979).
     fn merge(&mut self, right: Self) {
         if right.weight == 0.0 {
             return;
@@ -174,7 +176,7 @@ impl Kernel for Look<'_> {
     }
 }
 
-/// What is known of the slots.
+/// The part of the statistics that describes the features.
 struct Seen {
     classes: Vec<Moments>,
     low: Vec<f64>,
@@ -183,7 +185,7 @@ struct Seen {
     bad_values: Vec<u64>,
 }
 
-/// The weights of the rows of one class, 0 for the others.
+/// Returns the weights of the rows of one class, with 0 for all other rows.
 #[inline(always)]
 fn of_class(weight: &[f64], target: &[f64], class: f64) -> Vec<f64> {
     let mut out = vec![0.0; weight.len()];
@@ -193,7 +195,7 @@ fn of_class(weight: &[f64], target: &[f64], class: f64) -> Vec<f64> {
     out
 }
 
-/// Moments, extremes and bad values of all columns, and the moments of `net`.
+/// Computes the moments, ranges and invalid-value counts of all columns, and the moments of `net_target`.
 #[inline(always)]
 fn numbers<V: Vector, const C: usize>(
     design: &Design<'_>,
@@ -227,7 +229,7 @@ fn numbers<V: Vector, const C: usize>(
     }
     let look = Columns { weights, totals, allowed: count(weight, |w| w > 0.0) < weight.len() as u64, weight };
     let mut numeric = Vec::with_capacity(design.terms.len() + 1);
-    // First slot among those of sparse columns, and among the others.
+    // The index of the column's first feature among the sparse features, and among the non-sparse ones.
     let (mut thin, mut slot) = (0, 0);
     for &(_, term) in &design.terms {
         bad_values.push(match term {
@@ -245,6 +247,7 @@ fn numbers<V: Vector, const C: usize>(
         });
         *if term.is_sparse() { &mut thin } else { &mut slot } += slots(&term);
     }
+    // Treat the target as one more numeric column. Only its moments are retained.
     bad_values.push(0);
     numeric.push((width - 1, design.terms.len(), Term::F64(net)));
     for column in look.columns::<V>(&numeric) {
@@ -266,34 +269,35 @@ fn numbers<V: Vector, const C: usize>(
     Seen { classes: moments, low, high, sparse, bad_values }
 }
 
-/// The first of equals, so of −0 and 0: `f64::min` may give either, and not the same at every level.
+/// Returns the minimum, or `a` on a tie. For −0 and 0, `f64::min` may return either, depending on the instruction set.
 #[inline(always)]
 fn smaller(a: f64, b: f64) -> f64 {
     if b < a { b } else { a }
 }
 
-/// As [`smaller`].
+/// Returns the maximum, or `a` on a tie. See [`stable_min`].
 #[inline(always)]
 fn larger(a: f64, b: f64) -> f64 {
     if b > a { b } else { a }
 }
 
-/// What rounding took below 0 becomes 0; what overflowed to NaN stays it.
+/// Clamps a value that rounding made negative to 0. NaN is preserved.
 #[inline(always)]
 fn not_below_zero(x: f64) -> f64 {
     if x < 0.0 { 0.0 } else { x }
 }
 
-/// Which of two NaNs an addition passes on is the compiler's choice, level by level: here they are all one.
+/// Replaces any NaN with the canonical one. The payload that an addition propagates depends on the compiler and the
+/// instruction set.
 #[inline(always)]
 fn one_nan(x: f64) -> f64 {
     if x.is_nan() { f64::NAN } else { x }
 }
 
-/// Values of which something holds.
+/// Counts the values that satisfy `predicate`.
 #[inline(always)]
 pub(crate) fn count<T: Number>(values: &[T], what: impl Fn(f64) -> bool) -> u64 {
-    // A loop: the closures of an iterator chain would keep the baseline's instructions.
+    // Use a loop, because the closures of an iterator chain would be compiled for the baseline instruction set.
     let mut found = 0;
     for x in values {
         found += u64::from(what(x.number()));
@@ -301,7 +305,7 @@ pub(crate) fn count<T: Number>(values: &[T], what: impl Fn(f64) -> bool) -> u64 
     found
 }
 
-/// Extremes where rows without an entry hold 0; gives the number of bad values.
+/// Updates the range of each feature, treating rows without an entry as 0. Returns the number of non-finite values.
 #[inline(always)]
 fn sparse_range(entries: impl Iterator<Item = (usize, usize, f64)>, weight: &[f64], low: &mut [f64], high: &mut [f64]) -> u64 {
     let mut bad = 0;
@@ -368,7 +372,7 @@ mod tests {
     use crate::program::encode;
     use crate::shard::{Column, EncodedShard, Feature, FeatureKind, Schema};
 
-    /// Zeros of both signs in every encoding, in an order that differs from lane to lane.
+    /// Builds columns of +0 and −0 in every encoding, in an order that differs between lanes.
     fn zeros(rows: usize, first: usize, odd: &[f64]) -> (Schema, EncodedShard) {
         let zero = |i: usize| match odd.get((i + first) % 23) {
             Some(x) => *x,

@@ -1,8 +1,10 @@
-//! One sweep over neighbouring numeric columns: margins of the rows that come next and sums of the rows
-//! before them in one loop, so that the memory delivers the ones while the others are computed from the
-//! cache. Several columns share a sweep; a row's margin still takes them in their order, one by one.
+//! Software-pipelined sweep over the columns of a design matrix.
+//!
+//! One loop computes the margins of the next chunk of rows and the gradient sums of the previous chunk, so memory reads
+//! overlap with computation on cached data. Adjacent numeric columns are processed together, but each row's margin
+//! still adds them one at a time in column order.
 
-#![expect(clippy::needless_range_loop, reason = "one index, in several arrays and in the register's part of a block")]
+#![expect(clippy::needless_range_loop, reason = "one index addresses several arrays and selects the register within a block")]
 
 use super::accumulate::{self, Sums};
 use super::design::{Design, Term};
@@ -10,39 +12,41 @@ use super::level::{Vector, prefetch_far};
 use super::margins::{self, Linear};
 use super::{CHUNK, LANES, MOST_PARTS, Number};
 
-/// Rows between what a sweep works on and what it asks the memory for.
+/// The prefetch distance, in rows.
 const AHEAD: usize = 256;
-/// Lines of memory asked for per block of rows while no sweep runs.
+/// The number of cache lines to prefetch per block of rows between sweeps.
 const LINES: usize = 8;
-/// Bytes of a line.
+/// The size of a cache line.
 const LINE: usize = 64;
 
-/// Rows of a column, block by block.
+/// The rows of a column, grouped into lane blocks.
 type Blocks<'a, T> = &'a [[T; LANES]];
 
-/// Columns of one type: their rows and where they go.
+/// `G` adjacent numeric columns of the same type, with their shifts and coefficients.
 struct Strip<'a, T, const G: usize> {
-    /// Rows whose margins are wanted.
+    /// The rows whose margins are computed.
     next: [&'a [T]; G],
-    /// Rows whose sums are wanted.
+    /// The rows whose gradient sums are accumulated.
     last: [&'a [T]; G],
     shift: [f64; G],
     weight: [f64; G],
 }
 
-/// What a sweep does, beside the columns.
+/// The inputs of one sweep.
 pub(super) struct Sweep<'s, 'a> {
     pub design: &'s Design<'a>,
     pub linear: &'s Linear<'s>,
-    /// First row whose margins are wanted.
+    /// The first row whose margin is computed.
     pub next: usize,
-    /// First row of the residuals.
+    /// The row that the first residual belongs to.
     pub last: usize,
 }
 
 impl Sweep<'_, '_> {
-    /// Takes all columns. With `MARGINS` they are added to `out`, with `SUMS` their products with
-    /// `residual` to `sums`; with both there are as many rows of the one as of the other.
+    /// Sweeps over all columns.
+    ///
+    /// If `MARGINS` is set, adds their contributions to `out`. If `SUMS` is set, adds their dot products with
+    /// `residual` to `sums`. If both are set, `out` and `residual` must have the same length.
     #[inline(always)]
     pub(super) fn run<V: Vector, const MARGINS: bool, const SUMS: bool>(
         &self,
@@ -88,7 +92,7 @@ impl Sweep<'_, '_> {
         }
     }
 
-    /// Takes the numeric columns from term `first` on that one sweep can take; gives their number.
+    /// Processes as many adjacent numeric columns as possible, starting at column `first`, and returns how many.
     #[inline(always)]
     fn columns<V: Vector, T: Number, const MARGINS: bool, const SUMS: bool>(
         &self,
@@ -98,7 +102,7 @@ impl Sweep<'_, '_> {
         sums: &mut Sums,
     ) -> usize {
         let lanes = if SUMS { &mut sums.lanes[first..] } else { &mut [] };
-        // As many as leave room for their sums in the registers.
+        // Take as many columns as there are registers for their accumulators.
         if V::PARTS <= 2
             && let Some(strip) = self.strip::<T, 4>(first, out.len(), residual.len())
         {
@@ -115,7 +119,7 @@ impl Sweep<'_, '_> {
         1
     }
 
-    /// `G` neighbouring columns of numbers of this type, if there are.
+    /// Returns the `G` columns starting at `first`, or `None` unless they all exist and have element type `T`.
     #[inline(always)]
     fn strip<'s, T: Number, const G: usize>(&'s self, first: usize, next: usize, last: usize) -> Option<Strip<'s, T, G>> {
         let terms = self.design.terms.get(first..first + G)?;
@@ -214,8 +218,7 @@ impl<T: Number, const G: usize> Strip<'_, T, G> {
     }
 }
 
-/// Asks for the lines of the block [`AHEAD`] rows further on, past the end of the chunk too: there the
-/// next one begins.
+/// Prefetches the block [`PREFETCH_DISTANCE`] rows ahead, which may belong to the next chunk.
 #[inline(always)]
 pub(super) fn ask_ahead<T>(block: &[T; LANES]) {
     let address = block.as_ptr().wrapping_add(AHEAD);
@@ -224,17 +227,17 @@ pub(super) fn ask_ahead<T>(block: &[T; LANES]) {
     }
 }
 
-/// Asks for rows further on while a kernel computes without reading columns: the memory never rests.
+/// Prefetches upcoming rows while a kernel computes without reading columns, to keep the memory bus busy.
 pub(super) struct Ahead {
-    /// Where the columns begin, and the bytes of a row.
+    /// The start address and element size of each column.
     columns: Vec<(*const u8, usize)>,
-    /// Rows of each column that are asked for in a chunk.
+    /// The number of rows to prefetch per column and chunk.
     rows: usize,
-    /// The first of them.
+    /// The first row to prefetch.
     first: usize,
-    /// The next column.
+    /// The index of the next column.
     next: usize,
-    /// The next line of the column before it, and how many of its lines are left.
+    /// The next cache line of the current column, and the number of lines that remain.
     line: *const u8,
     left: usize,
 }
@@ -244,8 +247,8 @@ impl Ahead {
         Self { columns, rows, first: 0, next: 0, line: std::ptr::null(), left: 0 }
     }
 
-    /// For a kernel that asks once per block of rows: some rows of every column, of the first ones where
-    /// there are more columns than blocks.
+    /// Creates a prefetcher for a kernel that calls it once per block of rows. It covers part of every column, or only
+    /// the first columns if there are more columns than blocks.
     pub(super) fn some(design: &Design<'_>) -> Self {
         let columns = numeric(design);
         let blocks = CHUNK / LANES;
@@ -253,23 +256,22 @@ impl Ahead {
         Self::new(columns, lines * LANES)
     }
 
-    /// For a kernel that asks often enough to have whole chunks.
+    /// Creates a prefetcher for a kernel that calls it often enough to cover full chunks.
     pub(super) fn whole(design: &Design<'_>) -> Self {
         Self::new(numeric(design), CHUNK)
     }
 
-    /// Asks for nothing.
+    /// Creates a prefetcher that does nothing.
     pub(super) fn none() -> Self {
         Self::new(Vec::new(), 0)
     }
 
-    /// What is asked for lies in the chunk that begins at row `next`, and past its first rows: the sweeps
-    /// have asked for those.
+    /// Targets the chunk that starts at row `next`, skipping its first rows, which the sweep has already prefetched.
     pub(super) fn aim(&mut self, next: usize) {
         (self.first, self.next, self.left) = (next + AHEAD, 0, 0);
     }
 
-    /// Asks for a few lines more of one column.
+    /// Prefetches the next few cache lines of one column.
     #[inline(always)]
     pub(super) fn ask(&mut self) {
         if self.left == 0 {
@@ -286,7 +288,7 @@ impl Ahead {
     }
 }
 
-/// Where the numeric columns begin, and the bytes of a row.
+/// Returns the start address and element size of each numeric column.
 fn numeric(design: &Design<'_>) -> Vec<(*const u8, usize)> {
     let mut columns = Vec::with_capacity(design.terms.len());
     for (_, term) in &design.terms {

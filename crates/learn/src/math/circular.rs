@@ -1,15 +1,17 @@
-//! Sine, cosine, tangent and cotangent for every argument: reduced to an eighth of a turn (see `quarter`), then by
-//! Taylor series; tangent and cotangent are quotients of both in two parts. Errors below 0.6 ulp.
+//! Trigonometric functions: sine, cosine, tangent and cotangent, for any argument.
+//!
+//! The argument is reduced to [−π/4, π/4] (see `range_reduction`) and evaluated with a Taylor series. The tangent and
+//! cotangent are double-double quotients of the sine and cosine. The error is below 0.6 ulp.
 
 use super::double::Double;
 use super::quarter::reduce;
 use super::select;
 use super::series::Family::Circular;
 
-/// Below 2^-27 the next term of all these series lies under half an ulp.
+/// 2^-27. For smaller arguments, the second term of each series is below half an ulp.
 const TINY: f64 = 7.450_580_596_923_828e-9;
 
-/// The sine; NaN of infinities.
+/// Returns the sine, or NaN if `x` is infinite.
 pub fn sin(x: f64) -> f64 {
     match x.abs() {
         a if a < TINY => x,
@@ -18,7 +20,7 @@ pub fn sin(x: f64) -> f64 {
     }
 }
 
-/// The cosine; NaN of infinities.
+/// Returns the cosine, or NaN if `x` is infinite.
 pub fn cos(x: f64) -> f64 {
     if x.abs() < f64::INFINITY {
         let (turns, rest) = reduce(x);
@@ -28,7 +30,7 @@ pub fn cos(x: f64) -> f64 {
     }
 }
 
-/// The tangent; NaN of infinities.
+/// Returns the tangent, or NaN if `x` is infinite.
 pub fn tan(x: f64) -> f64 {
     match x.abs() {
         a if a < TINY => x,
@@ -40,7 +42,7 @@ pub fn tan(x: f64) -> f64 {
     }
 }
 
-/// The cotangent, cos x / sin x: infinite at ±0, NaN of infinities.
+/// Returns the cotangent, cos x / sin x. It is infinite at ±0, and NaN if `x` is infinite.
 pub fn cot(x: f64) -> f64 {
     match x.abs() {
         a if a < TINY => 1.0 / x,
@@ -52,7 +54,7 @@ pub fn cot(x: f64) -> f64 {
     }
 }
 
-/// sin(turns · π/2 + rest).
+/// Returns sin(quadrant · π/2 + remainder).
 #[inline(always)]
 fn turned((turns, rest): (u64, Double)) -> Double {
     let value = if turns & 1 == 0 { Circular.odd(rest) } else { Circular.even(rest) };
@@ -94,7 +96,7 @@ mod tests {
 
     #[test]
     fn known_answers() {
-        // Bits, so that a change of the numeric version cannot go unnoticed.
+        // Compare exact bits, so that a change that needs a new numeric version is noticed.
         assert_eq!(sin(1.0).to_bits(), 0x3fea_ed54_8f09_0cee);
         assert_eq!(cos(1.0).to_bits(), 0x3fe1_4a28_0fb5_068c);
         assert_eq!(tan(1.0).to_bits(), 0x3ff8_eb24_5cbe_e3a6);

@@ -1,12 +1,13 @@
-//! Sums of two f64 (double-double): about 106 bits, by the error-free sums and products of Knuth and Dekker.
-//! Each operation errs by at most some 2^-104 of its larger operand. Operands stay clear of over- and underflow:
-//! the functions that use them bring their arguments into range first.
+//! Double-double arithmetic: about 106 bits of precision from the unevaluated sum of two `f64` values.
+//!
+//! It is built on the error-free transformations of Knuth and Dekker. The error of each operation is at most about
+//! 2^-104 times its larger operand. Callers must scale their arguments so that nothing overflows or underflows.
 
 use std::ops::{Add, Div, Mul, Neg, Sub};
 
 use super::{two_product, two_sum};
 
-/// hi + lo with |lo| at most an ulp of hi.
+/// The number `hi + lo`, where |lo| is at most one ulp of `hi`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Double {
     pub hi: f64,
@@ -18,7 +19,7 @@ impl Double {
         Self { hi, lo }
     }
 
-    /// From the bits of both parts.
+    /// Creates a value from the bit patterns of both parts.
     pub(super) const fn from_bits(hi: u64, lo: u64) -> Self {
         Self::new(f64::from_bits(hi), f64::from_bits(lo))
     }
@@ -30,7 +31,7 @@ impl Double {
         Self { hi, lo }
     }
 
-    /// a + b exactly where |a| >= |b| or a is 0: Dekker's shorter sum.
+    /// Returns a + b exactly, provided that |a| >= |b| or a is 0 (Dekker's Fast2Sum).
     #[inline(always)]
     pub(super) fn ordered_sum(a: f64, b: f64) -> Self {
         let hi = a + b;
@@ -44,13 +45,13 @@ impl Double {
         Self { hi, lo }
     }
 
-    /// Times a power of two: exact.
+    /// Multiplies by a power of two, which is exact.
     #[inline(always)]
     pub(super) fn scale(self, power: f64) -> Self {
         Self { hi: self.hi * power, lo: self.lo * power }
     }
 
-    /// Square root, 0 of 0: one step of Newton from that of the high part.
+    /// Returns the square root, using one Newton step from the square root of the high part.
     #[inline(always)]
     pub(super) fn sqrt(self) -> Self {
         if self.hi == 0.0 {
@@ -61,7 +62,7 @@ impl Double {
         Self::ordered_sum(root, ((self.hi - square.hi - square.lo) + self.lo) / (2.0 * root))
     }
 
-    /// The nearest f64.
+    /// Rounds to the nearest `f64`.
     #[inline(always)]
     pub(super) fn value(self) -> f64 {
         self.hi + self.lo
@@ -122,7 +123,7 @@ impl Div for Double {
 mod tests {
     use super::*;
 
-    /// Four thirds in two parts.
+    /// Returns 4/3 as a double-double.
     fn third() -> Double {
         Double::new(4.0, 0.0) / Double::new(3.0, 0.0)
     }

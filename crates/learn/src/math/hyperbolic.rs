@@ -1,11 +1,13 @@
-//! Hyperbolic functions: x = n ln 2 + r as in `exp`, then e^x = 2^n (cosh r + sinh r) and its inverse from the same
-//! two series, all in two parts. Errors below 0.6 ulp.
+//! Hyperbolic functions.
+//!
+//! The argument is reduced to x = n ln 2 + r, as in `exp`. Then e^x = 2^n (cosh r + sinh r) and e^−x are computed from
+//! the same two series, in double-double arithmetic. The error is below 0.6 ulp.
 
 use super::double::Double;
 use super::series::Family::Hyperbolic;
 use super::{exp2_whole, reduce};
 
-/// Below 2^-28 the next term of sinh and tanh lies under half an ulp.
+/// 2^-28. For smaller arguments, the second series term of sinh and tanh is below half an ulp.
 const TINY: f64 = 3.725_290_298_461_914e-9;
 
 /// The hyperbolic sine: overflows beyond ±710.48.
@@ -50,7 +52,7 @@ pub fn tanh(x: f64) -> f64 {
     quotient.value().copysign(x)
 }
 
-/// a = n ln 2 + r with cosh r and sinh r.
+/// An argument reduced to a = n ln 2 + r, with cosh r in `even` and sinh r in `odd`.
 struct Parts {
     n: f64,
     even: Double,
@@ -66,20 +68,20 @@ impl Parts {
         Self { n, even: Hyperbolic.even(r), odd: Hyperbolic.odd(r) }
     }
 
-    /// e^a / 2^n.
+    /// Returns e^a / 2^n.
     #[inline(always)]
     fn up(&self) -> Double {
         self.even + self.odd
     }
 
-    /// e^−a / 2^n; beyond 2^-1000 it counts no more.
+    /// Returns e^−a / 2^n. The scale factor is clamped at 2^-1000, where this term is negligible.
     #[inline(always)]
     fn down(&self) -> Double {
         let twice = 2.0 * self.n;
         (self.even - self.odd).scale(exp2_whole(-(if twice > 1000.0 { 1000.0 } else { twice })))
     }
 
-    /// Half of 2^n times the sum, in two steps as the power may be beyond the largest f64.
+    /// Returns 2^(n − 1) · `sum`. It multiplies in two steps, because the power alone may overflow.
     #[inline(always)]
     fn grow(&self, sum: Double) -> f64 {
         sum.value() * exp2_whole(self.n - 2.0) * 2.0

@@ -1,14 +1,15 @@
-//! Inverse circular functions, all from one: the angle of a ratio a : b with 0 <= a <= b. It takes off the nearest
-//! sixteenth by the addition theorem, atan(a/b) = atan(c) + atan((a − c b) / (b + c a)), and sums a short series of
-//! what is left. Arguments come in two parts, so that the roots in `asin` and `acos` cost nothing. Errors below
-//! 0.6 ulp.
+//! Inverse trigonometric functions.
+//!
+//! All are derived from atan(a/b) with 0 <= a <= b. With c as the multiple of 1/16 nearest to a/b, the addition theorem
+//! gives atan(a/b) = atan(c) + atan((a − c b) / (b + c a)), and a short series evaluates the second term. The arguments
+//! are double-doubles, so the square roots in `asin` and `acos` lose no accuracy. The error is below 0.6 ulp.
 
 use super::double::Double;
 use super::quarter::HALF_PI;
 use super::{TWO54, exp2_whole};
 
 const PI: Double = Double::from_bits(0x4009_21fb_5444_2d18, 0x3ca1_a626_3314_5c07);
-/// atan(i / 16) in two parts.
+/// atan(i / 16) for i in 0..=16.
 const SIXTEENTHS: [Double; 17] = [
     Double::from_bits(0x0000_0000_0000_0000, 0x0000_0000_0000_0000),
     Double::from_bits(0x3faf_f55b_b72c_fdea, 0xbc3c_934d_86d2_3f1d),
@@ -28,12 +29,12 @@ const SIXTEENTHS: [Double; 17] = [
     Double::from_bits(0x3fe8_19d0_b715_8a4d, 0xbc7b_f762_29d3_b917),
     Double::from_bits(0x3fe9_21fb_5444_2d18, 0x3c81_a626_3314_5c07),
 ];
-/// Below 2^-28 the next term of asin and atan lies under half an ulp.
+/// 2^-28. For smaller arguments, the second series term of asin and atan is below half an ulp.
 const TINY: f64 = 3.725_290_298_461_914e-9;
-/// 2^60: a ratio beyond it leaves no trace beside π/2.
+/// 2^60. The arctangent of a larger ratio rounds to π/2.
 const HUGE: f64 = 1_152_921_504_606_846_976.0;
 
-/// The angle whose sine is x, in [−π/2, π/2]; NaN beyond ±1.
+/// Returns the arcsine, in [−π/2, π/2], or NaN if |x| > 1.
 pub fn asin(x: f64) -> f64 {
     let a = x.abs();
     if a < TINY {
@@ -45,13 +46,13 @@ pub fn asin(x: f64) -> f64 {
     }
 }
 
-/// The angle whose cosine is x, in [0, π]; NaN beyond ±1.
+/// Returns the arccosine, in [0, π], or NaN if |x| > 1.
 pub fn acos(x: f64) -> f64 {
     let a = x.abs();
     if a <= 1.0 { beyond(angle(other_leg(a), Double::new(a, 0.0)), x).value() } else { f64::NAN }
 }
 
-/// The angle whose tangent is x, in [−π/2, π/2].
+/// Returns the arctangent, in [−π/2, π/2].
 pub fn atan(x: f64) -> f64 {
     let a = x.abs();
     if a < TINY || x.is_nan() {
@@ -63,8 +64,9 @@ pub fn atan(x: f64) -> f64 {
     }
 }
 
-/// The angle of the point (x, y), in [−π, π], with the special values of C99: zeros count with their sign, of two
-/// infinities the angle lies on a diagonal.
+/// Returns the four-quadrant arctangent of y / x, in [−π, π].
+///
+/// Special values follow C99: the sign of a zero matters, and two infinities give an odd multiple of π/4.
 pub fn atan2(y: f64, x: f64) -> f64 {
     if x.is_nan() || y.is_nan() {
         return f64::NAN;
@@ -73,7 +75,7 @@ pub fn atan2(y: f64, x: f64) -> f64 {
     let (a, b) = (y.abs(), x.abs());
     let larger = if a > b { a } else { b };
     let smaller = if a > b { b } else { a };
-    // One leg leaves no trace beside the other, or is zero.
+    // One argument is zero or negligible compared with the other.
     if smaller <= larger * (1.0 / HUGE) && smaller < larger || larger == 0.0 {
         return flat(y, x);
     }
@@ -83,12 +85,12 @@ pub fn atan2(y: f64, x: f64) -> f64 {
     beyond(angle(leg(a), leg(b)), x).value().copysign(y)
 }
 
-/// An infinity becomes ±1, anything else ±0.
+/// Maps ±infinity to ±1, and any other value to ±0.
 fn direction(v: f64) -> f64 {
     f64::from(u8::from(v.is_infinite())).copysign(v)
 }
 
-/// `atan2` where the smaller leg is below 2^-60 of the larger, or both are zero.
+/// Computes `atan2` when the smaller magnitude is below 2^-60 times the larger, or both are zero.
 fn flat(y: f64, x: f64) -> f64 {
     if y.abs() > x.abs() {
         HALF_PI.hi.copysign(y)
@@ -101,7 +103,8 @@ fn flat(y: f64, x: f64) -> f64 {
     }
 }
 
-/// The power of two that brings a positive number into [1, 4); a subnormal one after it was lifted by 2^54.
+/// Returns the power of two that scales a positive number into [1, 4). A subnormal number must be multiplied by 2^54
+/// first.
 fn to_one(v: f64) -> f64 {
     let v = if v < f64::MIN_POSITIVE { v * TWO54 } else { v };
     let exponent = (v.to_bits() >> 52) as i32 - 1023;
@@ -114,7 +117,7 @@ fn other_leg(a: f64) -> Double {
     (Double::sum(1.0, -a) * Double::sum(1.0, a)).sqrt()
 }
 
-/// π − angle where x is negative.
+/// Returns π − `angle` if `x` is negative, and `angle` otherwise.
 #[inline(always)]
 fn beyond(angle: Double, x: f64) -> Double {
     if x < 0.0 { PI - angle } else { angle }

@@ -1,5 +1,7 @@
-//! Logarithms to other bases and the inverse hyperbolic functions, which are logarithms too: all from the natural
-//! logarithm in two parts that `pow` uses. Errors below 0.6 ulp, so that whole results are exact.
+//! Logarithms to bases other than e, and the inverse hyperbolic functions.
+//!
+//! All are built on the double-double natural logarithm that `pow` uses. The error is below 0.6 ulp, so integer results
+//! are exact.
 
 use super::double::Double;
 use super::{ln, ln_double, ln_parts};
@@ -7,12 +9,12 @@ use super::{ln, ln_double, ln_parts};
 const LN2: Double = Double::from_bits(0x3fe6_2e42_fefa_39ef, 0x3c7a_bc9e_3b39_803f);
 const PER_LN2: Double = Double::from_bits(0x3ff7_1547_652b_82fe, 0x3c77_77d0_ffda_0d24);
 const PER_LN10: Double = Double::from_bits(0x3fdb_cb7b_1526_e50e, 0x3c69_5355_baaa_fad3);
-/// Below 2^-28 the next term of asinh and atanh lies under half an ulp.
+/// 2^-28. For smaller arguments, the second series term of asinh and atanh is below half an ulp.
 const TINY: f64 = 3.725_290_298_461_914e-9;
-/// From 2^28 on asinh and acosh are ln(2x).
+/// 2^28. For larger arguments, asinh and acosh are computed as ln(2x).
 const LARGE: f64 = 268_435_456.0;
 
-/// Does the logarithm of x have two parts worth computing?
+/// Returns whether `x` has a finite logarithm.
 #[inline(always)]
 fn ordinary(x: f64) -> bool {
     x > 0.0 && x < f64::INFINITY
@@ -25,14 +27,14 @@ fn natural(x: f64) -> Double {
     Double::new(hi, lo)
 }
 
-/// ln v for a positive v: its low part counts by the derivative.
+/// Returns ln v for a positive double-double, with a first-order correction for its low part.
 #[inline(always)]
 fn natural_of(v: Double) -> Double {
     let (hi, lo) = ln_double(v.hi);
     Double::sum(hi, lo + v.lo / v.hi)
 }
 
-/// Logarithm to the base 2: −inf at 0, NaN below.
+/// Returns the base-2 logarithm: −inf at 0, and NaN for negative arguments.
 pub fn log2(x: f64) -> f64 {
     if !ordinary(x) {
         return ln(x);
@@ -41,7 +43,7 @@ pub fn log2(x: f64) -> f64 {
     (Double::new(k, 0.0) + Double::new(hi, lo) * PER_LN2).value()
 }
 
-/// Logarithm to the base 10: −inf at 0, NaN below.
+/// Returns the base-10 logarithm: −inf at 0, and NaN for negative arguments.
 pub fn log10(x: f64) -> f64 {
     if ordinary(x) { (natural(x) * PER_LN10).value() } else { ln(x) }
 }
@@ -54,7 +56,7 @@ pub fn log(base: f64, x: f64) -> f64 {
     }
 }
 
-/// The number whose hyperbolic sine is x.
+/// Returns the inverse hyperbolic sine.
 pub fn asinh(x: f64) -> f64 {
     let a = x.abs();
     if a < TINY || !x.is_finite() {
@@ -64,7 +66,7 @@ pub fn asinh(x: f64) -> f64 {
     value.value().copysign(x)
 }
 
-/// The number at or above 0 whose hyperbolic cosine is x; NaN below 1.
+/// Returns the inverse hyperbolic cosine, or NaN if x < 1.
 pub fn acosh(x: f64) -> f64 {
     if x == f64::INFINITY {
         x
@@ -80,7 +82,7 @@ pub fn acosh(x: f64) -> f64 {
     }
 }
 
-/// The number whose hyperbolic tangent is x: infinite at ±1, NaN beyond.
+/// Returns the inverse hyperbolic tangent. It is infinite at ±1, and NaN if |x| > 1.
 pub fn atanh(x: f64) -> f64 {
     let a = x.abs();
     if a < TINY {

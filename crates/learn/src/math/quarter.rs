@@ -1,15 +1,17 @@
-//! Argument reduction for the circular functions: x = quarter turns · π/2 + rest with |rest| <= π/4, the rest in
-//! two parts, right to some 2^-60 of itself however near x is to a multiple of π/2 (no f64 comes nearer than 2^-61).
+//! Range reduction for the trigonometric functions: x = quadrant · π/2 + remainder, with |remainder| <= π/4.
 //!
-//! Up to 2^20 by subtraction of π/2 in pieces of 33 bits (Cody and Waite, 1980; the pieces as in fdlibm), beyond by
-//! an integer product with the bits of 2/π that matter (Payne and Hanek, 1983).
+//! The remainder is a double-double with a relative error of about 2^-60, however close x is to a multiple of π/2 (no
+//! `f64` is closer than 2^-61).
+//!
+//! Below 2^20, the reduction subtracts π/2 in 33-bit pieces (Cody and Waite, 1980, with fdlibm's constants). Above
+//! that, it uses an integer product with the relevant bits of 2/π (Payne and Hanek, 1983).
 
 use super::double::Double;
 use super::{MANTISSA, ROUND, exp2_whole};
 
-/// π/2 in two parts.
+/// π/2 as a double-double.
 pub(super) const HALF_PI: Double = Double::from_bits(0x3ff9_21fb_5444_2d18, 0x3c91_a626_3314_5c07);
-/// π/2 in pieces of 33 bits, so that a product with a whole number below 2^20 is exact, and what is left.
+/// π/2 in 33-bit pieces, so that their products with an integer below 2^20 are exact. `HALF_PI_TAIL` is the remainder.
 const PIECES: [f64; 3] =
     [f64::from_bits(0x3ff9_21fb_5440_0000), f64::from_bits(0x3dd0_b461_1a60_0000), f64::from_bits(0x3ba3_198a_2e00_0000)];
 const LEFT: f64 = f64::from_bits(0x397b_839a_2520_49c1);
@@ -38,7 +40,7 @@ const TWO_OVER_PI: [u64; 20] = [
     0x5603_3046_fc7b_6bab,
 ];
 
-/// Quarter turns modulo 4 and the rest of a finite x.
+/// Returns the quadrant (modulo 4) and the remainder of a finite `x`.
 #[inline(always)]
 pub(super) fn reduce(x: f64) -> (u64, Double) {
     if x.abs() <= std::f64::consts::FRAC_PI_4 {
@@ -53,21 +55,24 @@ pub(super) fn reduce(x: f64) -> (u64, Double) {
 #[inline(always)]
 fn moderate(x: f64) -> (u64, Double) {
     let n = (x * std::f64::consts::FRAC_2_PI + ROUND) - ROUND;
-    // The first difference is exact: both numbers lie within a factor of two. The others keep what they lose.
+    // The first subtraction is exact, because its operands are within a factor of two. The others retain their rounding
+    // errors.
     let first = Double::sum(x - n * PIECES[0], -(n * PIECES[1]));
     let second = Double::sum(first.hi, -(n * PIECES[2]));
     let rest = Double::sum(second.hi, (first.lo + second.lo) - n * LEFT);
     ((n as i64 as u64) & 3, rest)
 }
 
-/// For |x| >= 2^20: x = m · 2^e, and of 2/π only those 192 bits count whose product with x lies below 4 and not
-/// beyond what the rest needs.
+/// Reduces x = m · 2^e for |x| >= 2^20.
+///
+/// Only 192 bits of 2/π are needed. Higher bits contribute multiples of 4 quadrants, and lower bits are below the
+/// precision of the remainder.
 #[cold]
 fn large(x: f64) -> (u64, Double) {
     let bits = x.to_bits();
     let e = ((bits >> 52) & 0x7ff) as i32 - 1075;
     let m = u128::from((bits & MANTISSA) | (MANTISSA + 1));
-    // The first bit that counts has weight 2^(1 − e) in 2/π; e >= −32 here.
+    // The first relevant bit of 2/π has weight 2^(1 − e). Here e >= −32.
     let start = (e + 62) as usize;
     let word = |i: usize| {
         let pair = (u128::from(TWO_OVER_PI[start / 64 + i]) << 64) | u128::from(TWO_OVER_PI[start / 64 + i + 1]);
@@ -76,7 +81,7 @@ fn large(x: f64) -> (u64, Double) {
     let low = m * u128::from(word(2));
     let middle = m * u128::from(word(1)) + (low >> 64);
     let high = m * u128::from(word(0)) + (middle >> 64);
-    // Two bits of quarter turns, then the fraction.
+    // The top two bits are the quadrant, and the rest is the fraction.
     let (high, middle, low) = (high as u64, middle as u64, low as u64);
     let turns = high >> 62;
     let top = ((u128::from(high) << 64) | u128::from(middle)) << 2 | u128::from(low >> 62);
@@ -85,7 +90,7 @@ fn large(x: f64) -> (u64, Double) {
     if x < 0.0 { (turns.wrapping_neg() & 3, -rest) } else { (turns & 3, rest) }
 }
 
-/// A fraction of 192 bits as a number in [−1/2, 1/2): one from a half on counts from the next whole number down.
+/// Converts a 192-bit fraction to a number in [−1/2, 1/2), subtracting 1 if it is at least 1/2.
 fn signed_fraction(top: u128, low: u64) -> Double {
     let negative = top >> 127 == 1;
     // Two's complement over all 192 bits.
@@ -94,7 +99,7 @@ fn signed_fraction(top: u128, low: u64) -> Double {
         false => (top, low),
     };
     let zeros = top.leading_zeros();
-    // Never all zero: no f64 lies that near to a multiple of π/2.
+    // `top` is never zero, because no `f64` is that close to a multiple of π/2.
     let shifted = if zeros == 0 { top } else { (top << zeros) | ((u128::from(low) << 64) >> (128 - zeros)) };
     let scale = exp2_whole(-f64::from(zeros));
     let hi = (shifted >> 75) as f64 * exp2_whole(-53.0) * scale;
@@ -109,7 +114,7 @@ mod tests {
 
     #[test]
     fn both_ways_agree_where_both_work() {
-        // Whole and odd numbers just below and above 2^20, by either way.
+        // Reduce arguments just below and above 2^20 with both methods.
         for i in 0..2_000 {
             let x = TWO20 + f64::from(i) * 0.618_033_988_75 - 1_000.0;
             let (turns, rest) = moderate(x);
@@ -121,7 +126,7 @@ mod tests {
 
     #[test]
     fn the_number_next_to_a_multiple_of_a_quarter_turn_keeps_its_rest() {
-        // 6381956970095103 · 2^797, the worst of all f64 (Muller, Elementary Functions, 2006).
+        // 6381956970095103 · 2^797 is the `f64` closest to a multiple of π/2 (Muller, Elementary Functions, 2006).
         let x = 6_381_956_970_095_103.0 * exp2_whole(797.0);
         let (turns, rest) = reduce(x);
         assert_eq!(turns, 1);

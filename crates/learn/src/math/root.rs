@@ -1,13 +1,15 @@
-//! The cube root: a first guess from the exponent (Kahan's, as in fdlibm), two steps of Halley, one of Newton in two
-//! parts. Error below 0.51 ulp; cubes of whole numbers give them back.
+//! Cube root.
+//!
+//! An initial estimate from the exponent bits (Kahan's, as in fdlibm) is refined by two Halley steps and one Newton
+//! step in double-double arithmetic. The error is below 0.51 ulp, so perfect cubes give exact results.
 
 use super::double::Double;
 use super::{MANTISSA, ONE_BITS, TWO54, exp2_whole};
 
-/// Added to a third of a number's bits it gives those of its cube root to five binary digits.
+/// Adding this to a third of a number's bit pattern estimates its cube root to five bits.
 const GUESS: u64 = 0x2a9f_7893_0000_0000;
 
-/// The cube root, of negative numbers too.
+/// Returns the cube root. `x` may be negative.
 pub fn cbrt(x: f64) -> f64 {
     let a = x.abs();
     if a == 0.0 || !x.is_finite() {
@@ -23,7 +25,7 @@ pub fn cbrt(x: f64) -> f64 {
     (of_small(m) * scale).copysign(x)
 }
 
-/// The cube root of a number in [1, 8).
+/// Returns the cube root of a number in [1, 8).
 #[inline(always)]
 fn of_small(m: f64) -> f64 {
     let mut t = f64::from_bits(m.to_bits() / 3 + GUESS);

@@ -1,8 +1,9 @@
-//! Taylor series that two families share: with the square's sign flipped sinh is sin and cosh is cos.
+//! Taylor series shared by the trigonometric and hyperbolic functions. Negating the square of the argument turns the
+//! series of sinh into sin, and that of cosh into cos.
 
 use super::double::Double;
 
-/// 1 / (2k + 1)! from 1/5! on.
+/// The coefficients 1 / (2k + 1)!, starting at 1/5!.
 const ODD: [f64; 8] = [
     1.0 / 120.0,
     1.0 / 5_040.0,
@@ -13,7 +14,7 @@ const ODD: [f64; 8] = [
     1.0 / 355_687_428_096_000.0,
     1.0 / 121_645_100_408_832_000.0,
 ];
-/// 1 / (2k)! from 1/4! on.
+/// The coefficients 1 / (2k)!, starting at 1/4!.
 const EVEN: [f64; 8] = [
     1.0 / 24.0,
     1.0 / 720.0,
@@ -25,7 +26,7 @@ const EVEN: [f64; 8] = [
     1.0 / 6_402_373_705_728_000.0,
 ];
 
-/// Which family a series is of.
+/// Selects the trigonometric or the hyperbolic series.
 #[derive(Clone, Copy)]
 pub(super) enum Family {
     /// sin, cos: signs alternate.
@@ -43,25 +44,26 @@ impl Family {
         }
     }
 
-    /// sin r or sinh r for |r| <= 0.79. Errs by less than 2^-58 of the result: the cubic term is in two parts.
+    /// Returns sin r or sinh r for |r| <= 0.79. The cubic term is a double-double, which keeps the relative error below
+    /// 2^-58.
     #[inline(always)]
     pub(super) fn odd(self, r: Double) -> Double {
         let sign = self.sign();
         let square = Double::product(r.hi, r.hi);
-        // A sixth of the square in two parts: six times the first is exact as a sum.
+        // Compute r² / 6 in two parts. Six times the high part is exactly representable as a sum of two terms.
         let sixth = square.hi * (1.0 / 6.0);
         let six = Double::sum(4.0 * sixth, 2.0 * sixth);
         let rest = ((square.hi - six.hi) - six.lo + square.lo) * (1.0 / 6.0);
         let cubic = Double::product(r.hi, sign * sixth);
         let w = sign * square.hi;
         let tail = r.hi * (w * w) * polynomial(w, ODD);
-        // What lies below r.hi counts times the derivative, 1 + w/2 + …
+        // The low part of r contributes in proportion to the derivative, 1 + w/2 + …
         let low = (cubic.lo + sign * (r.hi * rest)) + (tail + r.lo * (1.0 + 0.5 * w));
         let first = Double::ordered_sum(r.hi, cubic.hi);
         Double::ordered_sum(first.hi, first.lo + low)
     }
 
-    /// cos r or cosh r for |r| <= 0.79. Errs by less than 2^-56 of the result.
+    /// Returns cos r or cosh r for |r| <= 0.79, with a relative error below 2^-56.
     #[inline(always)]
     pub(super) fn even(self, r: Double) -> Double {
         let sign = self.sign();
@@ -74,7 +76,7 @@ impl Family {
     }
 }
 
-/// Σ c[i] w^i by halves (Estrin), which leaves more to do at once than Horner's way.
+/// Evaluates Σ c[i] w^i with Estrin's scheme, which has more instruction-level parallelism than Horner's.
 #[inline(always)]
 fn polynomial(w: f64, c: [f64; 8]) -> f64 {
     let w2 = w * w;

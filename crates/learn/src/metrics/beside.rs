@@ -1,4 +1,5 @@
-//! A measurement of a model that describes its predictions as well, in its first step: the same shards are read once.
+//! Prediction profiling during evaluation: profiles a model's predictions in the first step of computing its metrics,
+//! so that the shards are read only once.
 
 use std::any::Any;
 
@@ -15,13 +16,13 @@ use crate::spill::{SectionReader, StateSection};
 use crate::statistics::SinglePass;
 use crate::statistics::predictions::{Predicted, Predictions};
 
-/// A measurement and what is described beside it.
+/// Combines an evaluation algorithm with the profiling of predictions.
 struct Beside<A> {
     measured: A,
     predictions: Predictions,
 }
 
-/// The measurement with the model's predictions described, if there is one to describe.
+/// Returns the evaluation as a program that also profiles the predictions, if `predictions` is given.
 pub(super) fn beside<A>(measured: A, predictions: Option<Predictions>) -> Box<dyn Program>
 where
     A: Algorithm<Output = MetricsOutput>,
@@ -32,7 +33,7 @@ where
     }
 }
 
-/// What two programs have in a step.
+/// The partials of the evaluation and of the prediction profile in one step.
 #[derive(Serialize, Deserialize)]
 struct Both<M>(Option<M>, Option<Predicted>);
 
@@ -47,7 +48,7 @@ impl<M: Merge> Merge for Both<M> {
     }
 }
 
-/// The measurement's state; what was predicted, once the first step is done.
+/// The state of the evaluation, and the prediction profile once the first step has finished.
 #[derive(Serialize, Deserialize)]
 struct State<S> {
     measured: S,
@@ -57,7 +58,7 @@ struct State<S> {
 
 impl<A: Algorithm<Output = MetricsOutput>> Algorithm for Beside<A> {
     type State = State<A::State>;
-    /// That of the measurement, and whether predictions are described.
+    /// The step input of the evaluation, and a flag that is true in the step that profiles the predictions.
     type Message = (A::Message, bool);
     type Chapter = A::Chapter;
     type Local = A::Local;
@@ -127,7 +128,7 @@ impl<A: Algorithm<Output = MetricsOutput>> Algorithm for Beside<A> {
     }
 }
 
-/// The first step, which describes the predictions, is never exchanged.
+/// The first step, which profiles the predictions, never uses reduce-scatter.
 impl ReduceScatter for Beside<Metrics> {
     type Routing = RankRouting;
     type Request = <Metrics as ReduceScatter>::Request;

@@ -1,7 +1,8 @@
-//! Histograms of scores, from which exact ranks choose their key ranges.
+//! Score histograms, which are used to divide the scores into key ranges for exact ranking.
 //!
-//! A cell that holds too many rows is split into buckets of equal width. Each bucket shrinks to the smallest and the largest
-//! key in it, so skewed scores need few passes, and rows that tie are recognized as a single key.
+//! A cell (a range of sort keys) that holds too many rows is split into buckets of equal width. Each bucket shrinks to
+//! the smallest and the largest key in it, so skewed scores need few passes, and tied rows are recognized as a single
+//! key.
 
 use std::ops::AddAssign;
 
@@ -13,11 +14,13 @@ use crate::statistics::Runs;
 use crate::statistics::compensated::Compensated;
 use crate::statistics::order::key;
 
-/// The most bits of a bucket number. Over all keys, they are the sign, the exponent and four bits of the fraction.
+/// The maximum number of bits in a bucket number. For the full key range, these are the sign, the exponent and four
+/// bits of the mantissa.
 const MAX_BUCKET_BITS: u32 = 16;
-/// The fewest bits of a bucket number. No scores then need more than nine histograms.
+/// The minimum number of bits in a bucket number. It guarantees that any set of scores needs at most nine histogram
+/// passes.
 const MIN_BUCKET_BITS: u32 = 6;
-/// An evenly filled cell is split into buckets of at most this fraction of the limit.
+/// A uniformly filled cell is split into buckets of at most `limit / BUCKETS_PER_LIMIT` rows.
 const BUCKETS_PER_LIMIT: u64 = 8;
 
 /// The rows in a range of keys.
@@ -66,7 +69,7 @@ impl AddAssign for ScoreCell {
     }
 }
 
-/// Returns the histogram of each of some ascending ranges: its buckets that have rows, by their numbers.
+/// Returns a histogram for each of the ascending `ranges`: its non-empty buckets, sorted by bucket number.
 pub(super) fn count_buckets(ranges: &[KeyRange], shifts: &[u32], scored: &Scored) -> Vec<Runs<u32, ScoreCell>> {
     // Most buckets are empty. A table has the position of each bucket's cell plus one, or 0 while it has none.
     let create_table = |(range, shift): (&KeyRange, &u32)| vec![0_u32; ((range.last - range.first) >> shift) as usize + 1];

@@ -1,8 +1,11 @@
-//! Metrics of clusters. The silhouette is that of squared distances, which needs no pair of rows: the mean squared distance of a row to those of a
-//! cluster is that to their mean, and their variance (Spark's `ClusteringEvaluator` measures the same). The first step finds means and
-//! variances of each segment, the second one compares.
+//! Clustering metrics: the sum of squared errors and the silhouette coefficient.
 //!
-//! Row weights count in both means: that of the distances from a row to the other rows, and that of the silhouettes.
+//! The silhouette uses squared Euclidean distances, as Spark's `ClusteringEvaluator` does, so it needs no pairwise
+//! distances. The mean squared distance from a row to the rows of a cluster equals its squared distance to the
+//! cluster's mean plus the cluster's variance. The first step computes the means and variances for each data split, and
+//! the second computes the silhouettes.
+//!
+//! Row weights apply both to the mean distance from a row to the other rows and to the mean of the silhouettes.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +18,7 @@ use crate::kernels::{Design, Level};
 use crate::shard::{EncodedShard, Schema, Segment};
 use crate::statistics::PerSegment;
 
-/// Measures clusters.
+/// The distributed algorithm that evaluates a clustering model.
 pub(super) struct ClusterMetrics {
     centres: Vec<f64>,
     space: Space,
@@ -25,7 +28,7 @@ pub(super) struct ClusterMetrics {
     names: Vec<&'static str>,
 }
 
-/// Rows of a segment by cluster.
+/// Per-cluster sums over the rows of one data split.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Rows {
     rows: u64,
@@ -33,21 +36,22 @@ pub(super) struct Rows {
     sse: f64,
     /// The total weight of each cluster.
     weights: Vec<f64>,
-    /// Σ weight · (point − centre), cluster after cluster, and Σ weight · squared distance.
+    /// Σ weight · (point − center), concatenated over the clusters.
     sums: Vec<f64>,
+    /// Σ weight · squared distance, for each cluster.
     squares: Vec<f64>,
-    /// Rows with a missing value.
+    /// The number of rows with a missing value.
     missing: u64,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct State {
     rows: PerSegment<Rows>,
-    /// Σ weight · silhouette.
+    /// Σ weight · silhouette, for each data split.
     silhouettes: Option<[f64; 3]>,
 }
 
-/// Means of the clusters of a segment and their variances; clusters without rows have none.
+/// The mean, variance and total weight of each cluster in one data split. The entries of empty clusters are not used.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Means {
     means: Vec<f64>,
@@ -59,6 +63,7 @@ pub(super) struct Means {
 pub(super) enum Partial {
     Rows(Box<PerSegment<Rows>>),
     Silhouettes([f64; 3]),
+    /// A shard could not be evaluated, for the given reason.
     Unfit(String),
 }
 
@@ -80,13 +85,13 @@ impl Merge for Partial {
             (Partial::Rows(left), Partial::Rows(right)) => left.merge(*right),
             (Partial::Silhouettes(left), Partial::Silhouettes(right)) => left.iter_mut().zip(right).for_each(|(l, r)| *l += r),
             (_, Partial::Unfit(fault)) => *self = Partial::Unfit(fault),
-            _ => *self = Partial::Unfit("partials of two different steps met".into()),
+            _ => *self = Partial::Unfit("cannot merge partial results from different steps".into()),
         }
     }
 }
 
 impl ClusterMetrics {
-    /// Metrics by name of a model that was checked against the schema.
+    /// Creates an evaluator for the named metrics. The model must already have been validated against the schema.
     pub(super) fn new(model: &ClusterModel, schema: &Schema, level: Level, segments: Segments, names: Vec<&'static str>) -> Self {
         Self { centres: model.centres.concat(), space: Space::of(schema), schema: schema.clone(), level, segments, names }
     }
@@ -95,6 +100,7 @@ impl ClusterMetrics {
         self.centres.len() / self.space.width()
     }
 
+    /// Assigns the rows of a split to their nearest centers and accumulates the sums of each cluster.
     fn rows(&self, shard: &EncodedShard, segment: Segment) -> Result<Rows, LearnError> {
         let (range, width, clusters) = (shard.range(segment), self.space.width(), self.clusters());
         let design = Design::new(&self.schema, shard, range.clone())?;
@@ -129,7 +135,8 @@ impl ClusterMetrics {
             }
         });
         if design.is_all_sparse() {
-            // The sums are relative to the centres, which sparse rows subtract once for all rows.
+            // The sums are relative to the centers. For sparse data, the centers are subtracted once here instead of
+            // once per row.
             for ((sums, centre), weight) in out.sums.chunks_mut(width).zip(self.centres.chunks(width)).zip(&out.weights) {
                 sums.iter_mut().zip(centre).for_each(|(sum, centre)| *sum -= weight * centre);
             }
@@ -152,7 +159,7 @@ impl ClusterMetrics {
         Means { means, variances, weights: rows.weights.clone() }
     }
 
-    /// Returns the weighted sum of the silhouettes of a segment's rows.
+    /// Returns the weighted sum of the silhouettes of the rows of a split.
     fn silhouettes(&self, shard: &EncodedShard, segment: Segment, means: &Means) -> Result<f64, LearnError> {
         let range = shard.range(segment);
         let design = Design::new(&self.schema, shard, range.clone())?;
@@ -164,7 +171,7 @@ impl ClusterMetrics {
             for lane in 0..rows {
                 let own = places[lane] as usize;
                 let weight = shard.weight.as_ref().map_or(1.0, |weight| weight[range.start + at + lane]);
-                // A row that is alone in its cluster has the silhouette 0.
+                // A row that is alone in its cluster has a silhouette of 0.
                 if !least[lane].is_finite() || means.weights[own] <= weight {
                     continue;
                 }
@@ -182,6 +189,7 @@ impl ClusterMetrics {
         Ok(sum)
     }
 
+    /// Returns the cluster sums in the first step, when `means` is `None`, and the silhouette sums in the second.
     fn answer(&self, means: Option<&PerSegment<Means>>, shard: &EncodedShard) -> Result<Partial, LearnError> {
         let asked = |segment: &Segment| self.segments[*segment as usize] && !shard.range(*segment).is_empty();
         let Some(means) = means else {
@@ -203,7 +211,7 @@ impl ClusterMetrics {
 
 impl Algorithm for ClusterMetrics {
     type State = State;
-    /// The means, once they are known.
+    /// The cluster means and variances, or `None` in the first step.
     type Message = Option<PerSegment<Means>>;
     type Chapter = ();
     type Local = ();
@@ -234,7 +242,7 @@ impl Algorithm for ClusterMetrics {
                     let missing = rows.as_ref().map_or(0, |rows| rows.missing);
                     if missing > 0 {
                         let (name, remedy) = (segment.name(), "impute missing features");
-                        return Err(LearnError::Data(format!("{missing} rows of segment {name} lie in no cluster: {remedy}")));
+                        return Err(LearnError::Data(format!("{missing} rows of the {name} split cannot be assigned to a cluster: {remedy}")));
                     }
                 }
                 state.rows = *rows;
@@ -259,7 +267,7 @@ impl Algorithm for ClusterMetrics {
                 let value = if *metric == "sse" { Some(rows.sse) } else { silhouette };
                 output.segments.entry(name.clone()).or_default().insert((*metric).to_owned(), value);
                 if value.is_none() {
-                    let reason = "all rows lie in one cluster".to_owned();
+                    let reason = "all rows are in one cluster".to_owned();
                     output.undefined.entry(name.clone()).or_default().insert((*metric).to_owned(), reason);
                 }
             }

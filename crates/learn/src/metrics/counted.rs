@@ -1,11 +1,13 @@
-//! Rows of both classes by the key of their score: what exact ranks need where every weight is 1. Keys and counts
-//! stand in columns, so that merging is a loop without branches and keys cross the wire as they are.
+//! Class counts by score key, which is all that exact ranking needs when every row has weight 1.
+//!
+//! Keys and counts are stored in separate arrays, so that merging is a branch-free loop and the keys are serialized as
+//! raw bytes.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::algorithm::Merge;
 
-/// Distinct keys, ascending, with the rows of each class.
+/// Distinct score keys in ascending order, with the number of positive and negative rows for each.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "Columns")]
 pub(super) struct Counted {
@@ -15,7 +17,7 @@ pub(super) struct Counted {
     negative: Vec<u64>,
 }
 
-/// [`Counted`] as it comes from a wire.
+/// A deserialized [`ClassCountsByKey`] whose array lengths have not been validated yet.
 #[derive(Deserialize)]
 struct Columns {
     #[serde(deserialize_with = "read_words")]
@@ -31,7 +33,7 @@ impl TryFrom<Columns> for Counted {
         let Columns { keys, positive, negative } = columns;
         match keys.len() == positive.len() && keys.len() == negative.len() {
             true => Ok(Self { keys, positive, negative }),
-            false => Err("keys and counts differ in number"),
+            false => Err("the numbers of keys and counts differ"),
         }
     }
 }
@@ -44,7 +46,7 @@ impl Counted {
         out
     }
 
-    /// Rows of one class; `class` is where they count.
+    /// Counts the keys of one class. `class` selects the array that receives the counts.
     fn of_one(mut rows: Vec<u64>, class: fn(&mut Self) -> &mut Vec<u64>) -> Self {
         rows.sort_unstable();
         let mut counts = Vec::with_capacity(rows.len());
@@ -64,12 +66,12 @@ impl Counted {
         out
     }
 
-    /// Whether there is no row.
+    /// Returns true if there are no rows.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    /// Rows of both classes, from the highest key down.
+    /// Returns the (positive, negative) counts in descending order of key.
     pub fn descending(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.positive.iter().copied().zip(self.negative.iter().copied()).rev()
     }
@@ -92,7 +94,7 @@ impl Merge for Counted {
         let (mut l, mut r) = (0, 0);
         while l < left.keys.len() && r < right.keys.len() {
             let (a, b) = (left.keys[l], right.keys[r]);
-            // Which of the two is less is as random as the scores: no branch.
+            // The comparison is unpredictable, so use arithmetic instead of a branch.
             let (from_left, from_right) = (u64::from(a <= b), u64::from(b <= a));
             out.keys.push(a.min(b));
             out.positive.push(from_left * left.positive[l] + from_right * right.positive[r]);

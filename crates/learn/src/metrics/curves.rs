@@ -1,5 +1,7 @@
-//! What pictures of a model are drawn from: of probabilities how much of both classes lies between them, of numbers some rows
-//! with what was predicted and what was right. Metrics never use it.
+//! Evaluation curves: the data behind the plots in a model report.
+//!
+//! For probabilities, this is a histogram of both classes by score, from which ROC and precision-recall curves can be
+//! drawn. For regression, it is a sample of (prediction, target) pairs. No metric is computed from this data.
 
 use std::ops::AddAssign;
 
@@ -10,27 +12,27 @@ use crate::algorithm::Merge;
 use crate::model::Task;
 use crate::statistics::{Runs, merge_runs};
 
-/// Probabilities below this lie in one cell, and so do those as near to 1: 2^−30.
+/// The resolution limit, 2⁻³⁰. All probabilities closer than this to 0 share a bin, and so do those this close to 1.
 const LEAST: f64 = 9.313_225_746_154_785e-10;
-/// Bits of a probability that tell its cell: those of the exponent and four of the fraction.
+/// The number of low bits dropped from a probability to get its bin. The exponent and four bits of the mantissa remain.
 const CELL_BITS: u32 = 48;
-/// Points of a curve, about.
+/// The approximate number of points of a curve.
 const POINTS: f64 = 100.0;
-/// Rows that are drawn of numbers.
+/// The number of rows sampled for a regression plot.
 const DRAWN: usize = 400;
 
-/// What is drawn of a segment.
+/// The plot data of one data split.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Curve {
-    /// Mean score, weight of the positive rows and of the negative ones, from the highest scores down.
+    /// The mean score, positive weight and negative weight of each group of rows, in descending order of score.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scores: Vec<[f64; 3]>,
-    /// Predictions and targets of some rows.
+    /// The prediction and target of each sampled row.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rows: Vec<[f64; 2]>,
 }
 
-/// Scores that are near each other.
+/// The weighted sum of the scores in a bin, and the weight of each class.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 struct Near {
     scores: f64,
@@ -52,15 +54,15 @@ impl AddAssign for Near {
     }
 }
 
-/// What is known of a segment so far.
+/// Mergeable state from which the [`EvaluationCurve`] of a split is built.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Shape {
     cells: Runs<u32, Near>,
-    /// A number that says who is drawn, least first; prediction and target.
+    /// The sampled rows as (priority, prediction, target), in ascending order of priority.
     drawn: Vec<(u64, f64, f64)>,
 }
 
-/// The cell of a probability: as narrow near 1 as near 0.
+/// Returns the bin of a probability. Bins are logarithmic and equally narrow near 0 and near 1.
 fn cell(p: f64) -> u32 {
     let from_end = |p: f64| ((if p > LEAST { p } else { LEAST }).to_bits() >> CELL_BITS) as u32;
     let (least, half) = (from_end(0.0), from_end(0.5));
@@ -104,7 +106,7 @@ impl Shape {
         let (mut scores, mut open) = (Vec::new(), Near::default());
         for (_, near) in self.cells.iter().rev() {
             open += *near;
-            // A rare class may lie within the first hundredth of the rows.
+            // Also cut by positive weight, because all rows of a rare class may be within the top 1% of the scores.
             if open.weight() >= total / POINTS || open.positive > 4.0 * positive / POINTS {
                 scores.push(std::mem::take(&mut open));
             }
@@ -119,7 +121,7 @@ impl Shape {
 }
 
 impl Curve {
-    /// Whether there is nothing to draw.
+    /// Returns true if there is nothing to plot.
     pub fn is_empty(&self) -> bool {
         self.scores.is_empty() && self.rows.is_empty()
     }
@@ -134,7 +136,8 @@ impl Merge for Shape {
     }
 }
 
-/// A number that is as good as chance and depends on the row alone (the finalizer of SplitMix64, Steele et al. 2014).
+/// Returns a pseudorandom sampling priority from a row's score, target and position in its shard. Uses the SplitMix64
+/// finalizer (Steele et al. 2014).
 fn lot(score: f64, target: f64, row: usize) -> u64 {
     let mut x = score.to_bits().rotate_left(17) ^ target.to_bits() ^ (row as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

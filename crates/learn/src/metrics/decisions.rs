@@ -1,25 +1,26 @@
-//! Metrics of two classes that follow from which rows are predicted positive, and so from a threshold.
+//! Threshold-based metrics for binary classification, computed from the confusion matrix.
 
 use super::sums::ratio;
 use super::table::Outcome;
 
-/// Weights of rows by what they are and what is predicted.
+/// A weighted binary confusion matrix. Every field is a sum of row weights.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Decisions {
     /// All rows.
     pub weight: f64,
-    /// Those of the positive class.
+    /// Rows of the positive class.
     pub positive: f64,
-    /// Positive, and predicted so.
+    /// Positive rows that are predicted positive.
     pub true_positive: f64,
-    /// Negative, and predicted positive.
+    /// Negative rows that are predicted positive.
     pub false_positive: f64,
-    /// Predicted as they are.
+    /// Rows that are predicted correctly.
     pub correct: f64,
 }
 
 impl Decisions {
-    /// A line for each true class, a column for each predicted one, the negative first. Rounded weights leave no cell below 0.
+    /// Returns the matrix with one row per true class and one column per predicted class, negative first. Cells are
+    /// clamped at 0, since rounding could make them negative.
     pub(super) fn counts(&self) -> Vec<Vec<f64>> {
         let others = |all: f64| (all - self.true_positive).max(0.0);
         vec![vec![others(self.correct), self.false_positive], vec![others(self.positive), self.true_positive]]
@@ -37,7 +38,7 @@ impl Decisions {
         ratio(self.true_positive, self.positive, "no row is positive")
     }
 
-    /// 2·tp / (2·tp + fp + fn), where 2·tp + fp + fn = (tp + fp) + (tp + fn).
+    /// Returns 2·tp / (2·tp + fp + fn), where 2·tp + fp + fn = (tp + fp) + (tp + fn).
     pub(crate) fn f1(&self) -> Outcome {
         let all = self.true_positive + self.false_positive + self.positive;
         ratio(2.0 * self.true_positive, all, "no row is positive or predicted positive")
@@ -55,7 +56,8 @@ impl Decisions {
         Ok(0.5 * (self.recall()? + 1.0 - self.false_positive_rate()?))
     }
 
-    /// The correlation of class and prediction (Matthews 1975); 0 where one of them is constant, as in scikit-learn.
+    /// Returns the Matthews correlation coefficient (Matthews 1975). As in scikit-learn, it is 0 if the labels or the
+    /// predictions are constant.
     pub(crate) fn mcc(&self) -> Outcome {
         let (actual, predicted) = (self.positive / self.weight, self.selection_rate()?);
         let spread = actual * (1.0 - actual) * predicted * (1.0 - predicted);

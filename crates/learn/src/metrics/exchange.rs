@@ -1,7 +1,8 @@
-//! Reduce-scatter for exact ranks. Workers own the key ranges of a step, and the coordinator receives one summary per range.
+//! Reduce-scatter for exact ranks. Workers own the key ranges of a step, and the coordinator receives one summary per
+//! range.
 //!
-//! One step can serve several measurements, such as the slices or replicates of an assessment. Routings, requests and results
-//! are therefore lists with one element per measurement.
+//! One step can serve several evaluations ("measurements"), such as the slices or replicates of an assessment.
+//! Routings, requests and results are therefore lists with one element per measurement.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,7 @@ use crate::program::reduce_scatter::{ExchangeOffer, ExchangePlan, OwnerTask, Red
 /// The encoded size of a distinct key with its counts.
 const BYTES_PER_KEY: u64 = 10;
 
-/// The partitions of the tasks of a step.
+/// The assignment of a step's tasks to partitions.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RankRouting {
     partitions: usize,
@@ -23,9 +24,9 @@ pub(super) struct RankRouting {
 
 pub(super) type RankPlan = ExchangePlan<RankRouting, Vec<RankRequest>>;
 
-/// Plans the next step of some measurements, or returns `None` if the coordinator merges it.
+/// Assigns the tasks of the next step to partitions, or returns `None` if the coordinator should merge the step itself.
 pub(super) fn plan_owners<'a>(states: impl Iterator<Item = &'a mut State>, offer: ExchangeOffer) -> Option<RankPlan> {
-    // The size of all steps together decides, because workers with little memory take many small steps.
+    // Decide by the total size of all steps, because workers with little memory take many small steps.
     let mut all_keys = 0;
     let plan_tasks = |state: &mut State| {
         let progress = state.ranks.as_mut()?;

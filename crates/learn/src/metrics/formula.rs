@@ -1,5 +1,7 @@
-//! Measures of one's own: arithmetic over aggregates of terms. A term is a number of each row that somebody else has computed into a
-//! column, NaN for null; as in SQL nulls do not count, and rows have no weights.
+//! Custom metrics: arithmetic formulas over aggregates of per-row terms.
+//!
+//! A *term* is a per-row number that the caller has already computed into a column, with NaN for null. As in SQL,
+//! aggregates ignore nulls. Row weights are not applied.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,28 +10,28 @@ use crate::algorithm::Merge;
 use crate::math;
 use crate::statistics::compensated::Compensated;
 
-/// A measure. Aggregates name their terms by number.
+/// The expression tree of a custom metric. Aggregates refer to their terms by index.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Formula {
     /// A constant.
     Number(f64),
-    /// The sum of a term; 0 of no row.
+    /// The sum of a term, or 0 if there are no rows.
     Sum(usize),
-    /// Rows that have the term.
+    /// The number of rows in which a term is not null.
     Count(usize),
-    /// Its least value.
+    /// The minimum of a term.
     Min(usize),
-    /// Its greatest value.
+    /// The maximum of a term.
     Max(usize),
     /// One of [`FUNCTIONS`] with its arguments.
     Call(String, Vec<Formula>),
 }
 
-/// Name, number of arguments, and what it computes.
+/// A scalar function: its name, number of arguments and implementation.
 pub type Function = (&'static str, usize, fn(&[f64]) -> f64);
 
-/// What may stand around aggregates.
+/// The operators and functions that can be applied to aggregates.
 pub const FUNCTIONS: &[Function] = &[
     ("+", 2, |x| x[0] + x[1]),
     ("-", 2, |x| x[0] - x[1]),
@@ -46,24 +48,24 @@ pub const FUNCTIONS: &[Function] = &[
     ("coalesce", 2, |x| if x[0].is_nan() { x[1] } else { x[0] }),
 ];
 
-/// What aggregates need of a term over some rows.
+/// The sum, count, minimum and maximum of one term over a set of rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Total {
     sum: Compensated,
     count: u64,
-    /// Least and greatest value.
+    /// The minimum and maximum.
     ends: Option<(f64, f64)>,
 }
 
 impl Total {
-    /// Takes in a row.
+    /// Adds the value of one row. NaN is ignored.
     pub fn add(&mut self, value: f64) {
         if !value.is_nan() {
             self.merge(Self { sum: Compensated::of([value]), count: 1, ends: Some((value, value)) });
         }
     }
 
-    /// Whether no term was infinite, nor their sum.
+    /// Returns true if all values and their sum are finite.
     pub fn is_finite(&self) -> bool {
         self.sum.value().is_finite()
     }
@@ -81,12 +83,12 @@ impl Merge for Total {
 }
 
 impl Formula {
-    /// Its value, from the totals of all terms.
+    /// Evaluates the formula, given the totals of all terms.
     ///
     /// # Errors
-    /// It is no finite number.
+    /// Returns an error if the result is not a finite number.
     pub fn value(&self, totals: &[Total]) -> Outcome {
-        Some(self.number(totals)).filter(|value| value.is_finite()).ok_or("it divides by 0, or is null or infinite")
+        Some(self.number(totals)).filter(|value| value.is_finite()).ok_or("the formula divides by zero, or its result is null or infinite")
     }
 
     fn number(&self, totals: &[Total]) -> f64 {
@@ -105,13 +107,13 @@ impl Formula {
     }
 }
 
-/// Measures with the columns of their terms.
+/// A set of custom metrics, with the columns that hold their terms.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Measures {
-    /// Each by its name.
+    /// The name and formula of each metric.
     pub formulas: Vec<(String, Formula)>,
-    /// Of each term the column for rows that are predicted negative, and that for positive ones: so one encoding serves every
-    /// threshold. Where there are no two classes, one column twice.
+    /// For each term, the column to use for rows predicted negative and the column for rows predicted positive. This
+    /// lets one encoding serve every threshold. For tasks other than binary classification, both are the same column.
     pub terms: Vec<[usize; 2]>,
 }

@@ -1,12 +1,13 @@
-//! How certain a metric is, and whether one model is better than another over the same rows.
+//! Confidence intervals for metrics, and paired significance tests between two models (bootstrap and DeLong).
 
 use serde::{Deserialize, Serialize};
 
 use crate::distributions::{normal_below, normal_quantile};
 use crate::statistics::compensated::Compensated;
 
-/// The percentile interval of replicates of a bootstrap (Efron and Tibshirani 1993, chapter 13), interpolated linearly. None if more than
-/// a tenth of them have no value: the others would not speak for all.
+/// Returns the bootstrap percentile interval (Efron and Tibshirani 1993, chapter 13), with linear interpolation.
+///
+/// Returns `None` if more than 10% of the replicates are undefined, because the rest would not be representative.
 pub fn interval(replicates: &[Option<f64>], level: f64) -> Option<[f64; 2]> {
     let mut values: Vec<f64> = replicates.iter().copied().flatten().collect();
     if values.len() < 2 || 10 * values.len() < 9 * replicates.len() {
@@ -21,7 +22,8 @@ pub fn interval(replicates: &[Option<f64>], level: f64) -> Option<[f64; 2]> {
     Some([at((1.0 - level) / 2.0), at((1.0 + level) / 2.0)])
 }
 
-/// Mean and standard deviation (ddof 0, as scikit-learn's `std_test_score`); none unless every one is there.
+/// Returns the mean and standard deviation (ddof 0, like scikit-learn's `std_test_score`), or `None` if any value is
+/// missing.
 pub fn mean_and_deviation(values: &[Option<f64>]) -> Option<(f64, f64)> {
     let values: Vec<f64> = values.iter().copied().collect::<Option<_>>().filter(|values: &Vec<f64>| !values.is_empty())?;
     let mean = values.iter().sum::<f64>() / values.len() as f64;
@@ -29,21 +31,21 @@ pub fn mean_and_deviation(values: &[Option<f64>]) -> Option<(f64, f64)> {
     Some((mean, (squares / values.len() as f64).sqrt()))
 }
 
-/// A metric of a second model less that of a first.
+/// The difference in a metric between two models: the second minus the first.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Difference {
-    /// Over all rows.
+    /// The difference over all rows.
     pub difference: f64,
-    /// Where it lies at the level that was asked for.
+    /// The confidence interval of the difference at the requested level.
     pub interval: [f64; 2],
-    /// How likely so large a difference, of either sign, is between models that are equally good.
+    /// The two-sided p-value under the null hypothesis that both models are equally good.
     pub p_value: f64,
     /// `bootstrap` or `delong`.
     pub test: String,
 }
 
 impl Difference {
-    /// From replicates of both models that drew the same rows.
+    /// Runs a paired bootstrap test. The replicates of both models must have sampled the same rows.
     pub fn paired(difference: f64, first: &[Option<f64>], second: &[Option<f64>], level: f64) -> Option<Self> {
         let apart: Vec<Option<f64>> = first.iter().zip(second).map(|(a, b)| Some((*b)? - (*a)?)).collect();
         let count = |is: fn(f64) -> bool| apart.iter().flatten().filter(|x| is(**x)).count();
@@ -52,8 +54,8 @@ impl Difference {
         Some(Self { difference, interval: interval(&apart, level)?, p_value, test: "bootstrap".into() })
     }
 
-    /// Of the areas under the ROC curves of two scores of independent rows without weights. None with fewer than two rows of a class.
-    /// Source: DeLong, DeLong and Clarke-Pearson (1988).
+    /// Runs DeLong's test on the ROC AUCs of two scores (DeLong, DeLong and Clarke-Pearson 1988). Rows must be
+    /// independent and unweighted. Returns `None` if a class has fewer than two rows.
     pub fn delong(first: &[f64], second: &[f64], is_positive: &[bool], level: f64) -> Option<Self> {
         let (first, second) = (placements(first, is_positive), placements(second, is_positive));
         let of = |class: bool| {
@@ -71,7 +73,7 @@ impl Difference {
         Some(Self { difference, interval: [difference - half, difference + half], p_value, test: "delong".into() })
     }
 
-    /// `better` or `worse` of the second model where the interval leaves 0 out, else `unclear`.
+    /// Returns `better` or `worse` for the second model if the interval excludes 0, and `unclear` otherwise.
     pub fn verdict(&self, higher_is_better: bool) -> &'static str {
         match (self.interval[0] > 0.0, self.interval[1] < 0.0) {
             (false, false) => "unclear",
@@ -81,7 +83,8 @@ impl Difference {
     }
 }
 
-/// Of each row the share of the other class that it is ranked rightly against; ties count half.
+/// Returns each row's placement value: the fraction of the other class that the row is ranked correctly against. Ties
+/// count as one half.
 fn placements(scores: &[f64], is_positive: &[bool]) -> Vec<f64> {
     let mut order: Vec<usize> = (0..scores.len()).collect();
     order.sort_unstable_by(|a, b| scores[*a].total_cmp(&scores[*b]));

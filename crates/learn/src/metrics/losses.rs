@@ -1,5 +1,8 @@
-//! What one row adds to a metric of numbers, from its prediction `f` and its target `y`; NaN where that is not defined. They are computed
-//! only where they are asked for. Source: scikit-learn's `metrics`, "Regression metrics".
+//! Per-row loss functions for regression metrics.
+//!
+//! Each function takes the prediction `f` and the target `y`, and returns NaN where the loss is undefined. A loss is
+//! computed only if its metric is requested. The definitions follow "Regression metrics" in the scikit-learn user
+//! guide.
 
 use crate::math::{ln, log1p};
 
@@ -24,7 +27,7 @@ pub(super) fn gamma(f: f64, y: f64) -> f64 {
     if f > 0.0 && y > 0.0 { 2.0 * (ln(f / y) + y / f - 1.0) } else { f64::NAN }
 }
 
-/// Of the power 1.5, where it is 4·(√y − √f)² / √f.
+/// Returns the Tweedie deviance with power 1.5, which is 4·(√y − √f)² / √f.
 pub(super) fn tweedie(f: f64, y: f64) -> f64 {
     let apart = y.sqrt() - f.sqrt();
     if f > 0.0 { 4.0 * apart * apart / f.sqrt() } else { f64::NAN }

@@ -1,7 +1,11 @@
-//! Exact distributed metrics. Each is a row of `table`; `sums` holds what follows from sums over
-//! rows, `multiclass` those that follow from a confusion matrix, `ranking` those that need rows in the order of their
-//! scores, `scoring` gives scores, `program` runs all over shards. `ranker`, `cells` and `exchange` sort the scores on the
-//! workers.
+//! Evaluation metrics, computed exactly over distributed data.
+//!
+//! * `table` is the registry of metrics.
+//! * `sums` has the metrics that follow from sums over rows.
+//! * `multiclass` has those that follow from a confusion matrix.
+//! * `ranking` has those that need the rows sorted by score, such as AUC. `ranker`, `cells` and `exchange` do that sort
+//!   on the workers.
+//! * `scoring` produces the scores, and `program` runs the evaluation over shards.
 
 pub mod assess;
 mod beside;
@@ -39,7 +43,7 @@ use crate::statistics::profile::ColumnProfile;
 use crate::task::Task;
 use crate::trees::objective::Objective;
 
-/// The mean loss of an objective at which a metric has this value, where the one follows from the other.
+/// Converts a metric value to the mean loss of an objective. Returns `None` if the metric does not determine that loss.
 pub fn as_loss(metric: &str, value: f64, objective: Objective) -> Option<f64> {
     match (objective, metric) {
         (Objective::Binary(_) | Objective::Multiclass(_), "log_loss") | (Objective::Absolute(_), "mae") => Some(value),
@@ -49,7 +53,7 @@ pub fn as_loss(metric: &str, value: f64, objective: Objective) -> Option<f64> {
     }
 }
 
-/// Metrics that come near 1 only where a model is nearly always right, however rare a class is.
+/// Returns the metrics that approach 1 only if a model is nearly always right, even when a class is rare.
 pub fn telling(task: Task) -> &'static [&'static str] {
     match task {
         Task::Binary => &["auc", "pr_auc"],
@@ -59,25 +63,26 @@ pub fn telling(task: Task) -> &'static [&'static str] {
     }
 }
 
-/// The result of `metrics`. Segments without rows are absent.
+/// The result of the `metrics` program. Maps are keyed by the name of the data split, and splits without rows are
+/// absent.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct MetricsOutput {
-    /// Segment name to metric name to value; null where it is not defined.
+    /// The metric values by split and metric name. Undefined metrics are null.
     pub segments: BTreeMap<String, BTreeMap<String, Option<f64>>>,
-    /// Rows by segment name.
+    /// The number of rows in each split.
     pub rows: BTreeMap<String, u64>,
-    /// Segment name to metric name to the reason why it is not defined.
+    /// The reason why a metric is undefined, by split and metric name.
     pub undefined: BTreeMap<String, BTreeMap<String, String>>,
-    /// Many classes only: segment name to how each class fares, in the order of the schema's classes.
+    /// Multiclass only: the per-class metrics of each split, in the order of the schema's classes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub classes: BTreeMap<String, Vec<ClassMetrics>>,
-    /// Of two to [`MOST_SHOWN`] classes: segment name to what is taken for what.
+    /// The confusion matrix of each split, for models with 2 to [`MAX_CONFUSION_CLASSES`] classes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub confusion: BTreeMap<String, Confusion>,
-    /// What is drawn of the rows that a model was not fitted on, else of the training rows.
+    /// The evaluation curves of the held-out rows, or of the training rows if there are no held-out rows.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub curves: BTreeMap<String, Curve>,
-    /// What the model predicts for drawn training rows, where that was asked for.
+    /// Profiles of the model's predictions on a sample of the training rows, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub predictions: Option<Vec<ColumnProfile>>,
 }

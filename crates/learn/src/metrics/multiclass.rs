@@ -1,5 +1,8 @@
-//! Metrics of many classes. All but the loss and the areas follow from the confusion matrix, a sparse sum over rows, so
-//! that a thousand classes cost what their rows cost. It never ranks; that is `ranking`'s.
+//! Multiclass classification metrics.
+//!
+//! All metrics except log loss, top-k accuracy and AUC follow from the confusion matrix. The matrix is accumulated
+//! sparsely, so the cost depends on the number of rows even with a thousand classes. Sorting by score for AUC is done
+//! in `ranking`.
 
 use std::collections::BTreeMap;
 
@@ -11,36 +14,37 @@ use crate::algorithm::Merge as _;
 use crate::model::likeliest;
 use crate::statistics::compensated::Compensated;
 
-/// Most classes whose confusion matrix is part of a result: nobody reads a longer one.
+/// The maximum number of classes for which a result includes the confusion matrix. Larger matrices are too big to read.
 pub const MOST_SHOWN: usize = 100;
 
-/// How the rows of one class fare.
+/// The metrics of one class.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ClassMetrics {
-    /// Name of the class.
+    /// The name of the class.
     pub class: String,
-    /// Weight of the rows that are of the class among those predicted to be; null where none is.
+    /// The weighted fraction of the rows predicted as this class that belong to it. Null if the class is never
+    /// predicted.
     pub precision: Option<f64>,
-    /// Weight of the rows predicted to be of the class among those that are; null where none is.
+    /// The weighted fraction of the rows of this class that are predicted as it. Null if the class has no rows.
     pub recall: Option<f64>,
-    /// Harmonic mean of the two; null where no row is, and none is predicted to be, of the class.
+    /// The harmonic mean of precision and recall. Null if the class has no rows and is never predicted.
     pub f1: Option<f64>,
-    /// Weight of the rows of the class; without weights their number.
+    /// The total weight of the rows of this class, or their count if there are no weights.
     pub support: f64,
 }
 
-/// What is taken for what in one segment.
+/// The confusion matrix of one data split.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Confusion {
-    /// Names of the classes, in the order of lines and columns.
+    /// The class names, in the order of the rows and columns of the matrix.
     pub classes: Vec<String>,
-    /// A line for each true class, a column for each predicted one: the weight of these rows, without weights their
-    /// number.
+    /// One row per true class and one column per predicted class. Each cell is a total weight, or a count if there are
+    /// no weights.
     #[serde(serialize_with = "write_counts")]
     pub counts: Vec<Vec<f64>>,
 }
 
-/// Whole numbers are written as such, for that is what counts are.
+/// Serializes integral values as integers, so that unweighted counts have no decimal point.
 fn write_counts<S: Serializer>(counts: &[Vec<f64>], serializer: S) -> Result<S::Ok, S::Error> {
     #[derive(Serialize)]
     #[serde(untagged)]
@@ -52,7 +56,7 @@ fn write_counts<S: Serializer>(counts: &[Vec<f64>], serializer: S) -> Result<S::
     serializer.collect_seq(counts.iter().map(|line| line.iter().map(count).collect::<Vec<_>>()))
 }
 
-/// Sums of one segment of a shard under way.
+/// Accumulates the multiclass sums of one data split in one shard.
 pub(super) struct Tally {
     classes: usize,
     sums: Sums,
@@ -60,12 +64,12 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// Nothing yet, of so many classes.
+    /// Creates an empty accumulator for `classes` classes.
     pub fn new(classes: usize) -> Self {
         Self { classes, sums: Sums::empty(), confusion: BTreeMap::new() }
     }
 
-    /// Takes in the next row: its probability of each class, its class by number, its weight.
+    /// Adds a row, given its class probabilities, the index of its true class and its weight.
     pub fn add(&mut self, probabilities: &[f64], target: f64, weight: f64) {
         let sums = &mut self.sums;
         sums.rows += 1;
@@ -80,7 +84,7 @@ impl Tally {
         if good_target && good_scores && good_weight {
             sums.weight.add(weight);
             sums.loss.add(weight * surprise(probabilities[class]));
-            // Of equally likely classes the first stands before.
+            // Find the rank of the true class. Among equally probable classes, the lower index ranks first.
             let is_before =
                 |(other, p): &(usize, &f64)| **p > probabilities[class] || (**p == probabilities[class] && *other < class);
             if let Some(place) = sums.places.get_mut(probabilities.iter().enumerate().filter(is_before).count()) {
@@ -91,30 +95,30 @@ impl Tally {
         }
     }
 
-    /// The sums of all rows.
+    /// Returns the sums over all added rows.
     pub fn finish(mut self) -> Sums {
         self.sums.confusion = self.confusion.into_iter().collect();
         self.sums
     }
 }
 
-/// A value of a class; `None` where it is not defined.
+/// A function that computes a per-class metric, or `None` if it is undefined.
 type OfClass = fn(&Table, usize) -> Option<f64>;
 
-/// A segment's confusion matrix with the sums of its lines and columns.
+/// The diagonal, row sums and column sums of a confusion matrix.
 pub(super) struct Table {
-    /// Weight of all rows.
+    /// The total weight of all rows.
     weight: f64,
-    /// Weight of the rows of each class that are right.
+    /// The weight of the correctly predicted rows of each class.
     hits: Vec<f64>,
-    /// Weight of the rows of each class.
+    /// The weight of the rows of each true class.
     actual: Vec<f64>,
-    /// Weight of the rows predicted to be of each class.
+    /// The weight of the rows of each predicted class.
     predicted: Vec<f64>,
 }
 
 impl Table {
-    /// Of the sums of a segment with so many classes.
+    /// Computes the totals from the sums of a split with `classes` classes.
     pub fn new(sums: &Sums, classes: usize) -> Self {
         let [mut hits, mut actual, mut predicted] = [(); 3].map(|()| vec![Compensated::default(); classes]);
         for (line, column, weight) in cells(sums, classes) {
@@ -132,28 +136,29 @@ impl Table {
         self.hits.len()
     }
 
-    /// Precision of a class; `None` where no row is predicted to be of it.
+    /// Returns the precision of a class, or `None` if it is never predicted.
     pub fn precision(&self, class: usize) -> Option<f64> {
         ratio(self.hits[class], self.predicted[class])
     }
 
-    /// Recall of a class; `None` where it has no row.
+    /// Returns the recall of a class, or `None` if it has no rows.
     pub fn recall(&self, class: usize) -> Option<f64> {
         ratio(self.hits[class], self.actual[class])
     }
 
-    /// F1 of a class; `None` where it has no row and is never predicted.
+    /// Returns the F1 score of a class, or `None` if it has no rows and is never predicted.
     pub fn f1(&self, class: usize) -> Option<f64> {
-        // Halves, for the sum of two weights may be too large for a number.
+        // Halve before adding, because the sum of two weights could overflow.
         ratio(self.hits[class], 0.5 * self.actual[class] + 0.5 * self.predicted[class])
     }
 
-    /// Share of the rows that are right.
+    /// Returns the weighted fraction of correctly predicted rows.
     pub fn accuracy(&self) -> Outcome {
         Ok(Compensated::of(self.hits.iter().copied()).value() / self.weight)
     }
 
-    /// The correlation of classes and predictions (Gorodkin 2004); 0 where one of them is constant.
+    /// Returns the multiclass Matthews correlation coefficient (Gorodkin 2004), or 0 if the labels or the predictions
+    /// are constant.
     pub fn mcc(&self) -> Outcome {
         let chance =
             |a: &[f64], b: &[f64]| Compensated::of(a.iter().zip(b).map(|(a, b)| a / self.weight * (b / self.weight))).value();
@@ -161,39 +166,42 @@ impl Table {
         Ok(if spread > 0.0 { (self.accuracy()? - chance(&self.actual, &self.predicted)) / spread.sqrt() } else { 0.0 })
     }
 
-    /// Mean recall of the classes that have rows. Source: scikit-learn's `balanced_accuracy_score`.
+    /// Returns the mean recall of the classes that have rows, like scikit-learn's `balanced_accuracy_score`.
     pub fn balanced_accuracy(&self) -> Outcome {
         average((0..self.classes()).filter_map(|c| Some((self.recall(c)?, 1.0))))
     }
 
-    /// Mean over the classes that have rows or are predicted; what is not defined counts 0. Source of this and the
-    /// weighted mean: scikit-learn's `precision_recall_fscore_support` with `zero_division=0`.
+    /// Returns the unweighted mean over the classes that have rows or are predicted. Undefined values count as 0.
+    ///
+    /// This and the weighted average follow scikit-learn's `precision_recall_fscore_support` with `zero_division=0`.
     pub fn plain(&self, of: OfClass) -> Outcome {
         let met = (0..self.classes()).filter(|&c| self.actual[c] > 0.0 || self.predicted[c] > 0.0);
         average(met.map(|c| (of(self, c).unwrap_or(0.0), 1.0)))
     }
 
-    /// Mean of a value of each class that has rows, weighted by their weight.
+    /// Returns the mean over the classes that have rows, weighted by support.
     pub fn weighted(&self, of: OfClass) -> Outcome {
         let there = (0..self.classes()).filter(|&c| self.actual[c] > 0.0);
         average(there.map(|c| (of(self, c).unwrap_or(0.0), self.actual[c])))
     }
 
-    /// Mean of each class's area against all others; `area` gives that of a class. The plain mean wants every class;
-    /// the weighted one leaves out those without rows. Source: scikit-learn's `roc_auc_score(multi_class="ovr")`.
+    /// Returns the mean one-vs-rest AUC, like scikit-learn's `roc_auc_score(multi_class="ovr")`. `area` returns the AUC
+    /// of one class.
+    ///
+    /// The unweighted mean requires rows of every class. The weighted mean skips classes without rows.
     pub fn area(&self, weighted: bool, area: impl Fn(usize) -> Result<f64, &'static str>) -> Outcome {
         let mut areas = Vec::with_capacity(self.classes());
         for class in 0..self.classes() {
             match self.actual[class] {
                 0.0 if weighted => {}
-                0.0 => return Err("a class has no row in the segment"),
+                0.0 => return Err("a class has no rows in this split"),
                 weight => areas.push((area(class)?, if weighted { weight } else { 1.0 })),
             }
         }
         average(areas.into_iter())
     }
 
-    /// How each class fares.
+    /// Returns the metrics of each class.
     pub fn classes_of(&self, names: &[String]) -> Vec<ClassMetrics> {
         let of = |(c, name): (usize, &String)| ClassMetrics {
             class: name.clone(),
@@ -205,7 +213,8 @@ impl Table {
         names.iter().enumerate().map(of).collect()
     }
 
-    /// The matrix of these sums with the names of its classes; `None` of more than [`MOST_SHOWN`].
+    /// Returns the dense confusion matrix with class names, or `None` if there are more than [`MAX_CONFUSION_CLASSES`]
+    /// classes.
     pub fn confusion(&self, sums: &Sums, names: &[String]) -> Option<Confusion> {
         let classes = self.classes();
         if classes > MOST_SHOWN {
@@ -219,7 +228,7 @@ impl Table {
     }
 }
 
-/// (true class, predicted class, weight) of the cells that are not empty.
+/// Returns the non-empty cells as (true class, predicted class, weight).
 fn cells(sums: &Sums, classes: usize) -> impl Iterator<Item = (usize, usize, Compensated)> {
     sums.confusion.iter().map(move |(cell, weight)| (*cell as usize / classes, *cell as usize % classes, *weight))
 }
@@ -228,21 +237,21 @@ fn ratio(part: f64, whole: f64) -> Option<f64> {
     (whole > 0.0).then(|| part / whole)
 }
 
-/// Mean of (value, weight).
+/// Returns the weighted mean of (value, weight) pairs.
 fn average(values: impl Iterator<Item = (f64, f64)>) -> Result<f64, &'static str> {
     let (mut sum, mut weight) = (Compensated::default(), Compensated::default());
     for (value, w) in values {
         sum.add(value * w);
         weight.add(w);
     }
-    ratio(sum.value(), weight.value()).ok_or("no class has a row")
+    ratio(sum.value(), weight.value()).ok_or("no class has any rows")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Three classes and one that no row has; the last row is a tie.
+    /// Returns the sums of four classes, the last of which has no rows. The last row has a tie.
     fn sums() -> Sums {
         let mut tally = Tally::new(4);
         for (probabilities, target) in
@@ -264,7 +273,7 @@ mod tests {
         assert_eq!(table.plain(Table::precision), Ok((0.5 + 0.5) / 3.0));
         assert_eq!(table.plain(Table::recall), Ok((0.5 + 1.0) / 3.0));
         assert_eq!(table.weighted(Table::recall), Ok(0.5));
-        assert_eq!(table.area(false, |_| Ok(1.0)), Err("a class has no row in the segment"));
+        assert_eq!(table.area(false, |_| Ok(1.0)), Err("a class has no rows in this split"));
         assert_eq!(table.area(true, |c| Ok([0.5, 1.0, 0.0, 9.0][c])), Ok((0.5 * 2.0 + 1.0) / 4.0));
     }
 
@@ -280,7 +289,7 @@ mod tests {
         let confusion = table.confusion(&sums, &names).expect("four classes are shown");
         let text = serde_json::to_string(&confusion).expect("plain data");
         assert_eq!(text, r#"{"classes":["a","b","c","d"],"counts":[[1,1,0,0],[0,1,0,0],[1,0,0,0],[0,0,0,0]]}"#);
-        assert_eq!(serde_json::from_str::<Confusion>(&text).expect("its own text"), confusion);
+        assert_eq!(serde_json::from_str::<Confusion>(&text).expect("the JSON round-trips"), confusion);
         let many = vec![String::new(); MOST_SHOWN + 1];
         let empty = Tally::new(many.len()).finish();
         assert!(Table::new(&empty, many.len()).confusion(&empty, &many).is_none());

@@ -1,6 +1,8 @@
-//! `metrics`: scores every segment and measures it. The first step adds up sums. If a metric needs ranks, further steps sort
-//! the scores ([`super::ranker`]). With many classes, each is ranked against all others. Only a few classes are ranked at a
-//! time, which bounds the scores that workers keep.
+//! Distributed model evaluation: the `metrics` program scores each data split and computes its metrics.
+//!
+//! The first step accumulates sums. If a metric needs ranks, further steps sort the scores ([`super::ranker`]).
+//! Multiclass models are ranked one-vs-rest, a few classes at a time, which bounds the number of scores that workers
+//! cache.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,8 +34,8 @@ use crate::statistics::predictions::Predictions;
 use crate::statistics::profile::Draw;
 use crate::statistics::{PerSegment, merge_runs, params};
 
-/// The default of `per_pass`, which keeps a partial at the coordinator below 32 MiB. It sets the boundaries of spans, and so
-/// the last bits of weighted metrics.
+/// The default of `per_pass`, which keeps a partial at the coordinator below 32 MiB. It determines the boundaries of
+/// the ranking spans, and therefore the rounding of weighted metrics.
 pub const DEFAULT_PER_PASS: u64 = 1 << 20;
 
 #[derive(Deserialize)]
@@ -58,26 +60,27 @@ fn default_per_pass() -> u64 {
     DEFAULT_PER_PASS
 }
 
+/// The distributed algorithm that evaluates classification, regression and anomaly scores.
 pub(super) struct Metrics {
     pub task: Task,
     pub scoring: Scoring,
     pub metrics: Vec<&'static Metric>,
     pub per_pass: u64,
-    /// Probability from which a row is predicted positive.
+    /// A row is predicted positive if its probability is at least this value.
     pub cut: f64,
-    /// Whether curves are wanted.
+    /// True if the result should include curves and the binary confusion matrix.
     pub is_drawn: bool,
 }
 
-/// What is to be done next, and everything known so far.
+/// The coordinator's state: the results so far and the progress of the ranking.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct State {
     sums: PerSegment<Sums>,
-    /// The first of the classes that are being ranked.
+    /// The first class of the group that is being ranked.
     first: usize,
-    /// The progress of their rankings, or `None` before the sums are known.
+    /// The progress of that group's rankings, or `None` until the sums are known.
     pub ranks: Option<RankProgress>,
-    /// One for each ranking: class after class, each with its segments.
+    /// One scan per ranking, ordered by class and then by data split.
     scans: Vec<Scan>,
 }
 
@@ -92,7 +95,7 @@ pub(super) enum Message {
 pub(super) enum Partial {
     Sum(Box<PerSegment<Sums>>),
     Rank(RankPieces),
-    /// The shard has no target, its scores are not numbers, or it is not as the schema says.
+    /// The shard has no target, has non-numeric scores, or does not match the schema.
     Unfit,
 }
 
@@ -111,7 +114,8 @@ impl Metrics {
         self.metrics.iter().any(|m| m.is_ranked())
     }
 
-    /// The first of the classes whose scores a step reads from what is kept; `None` if it computes all scores itself.
+    /// Returns the first class of the group whose cached scores a step reads, or `None` if the step computes all scores
+    /// itself.
     fn kept_from(&self, message: &Message) -> Option<usize> {
         let group_of = |ranking: usize| ranking / Segment::ALL.len() / GROUP * GROUP;
         match message {
@@ -120,7 +124,7 @@ impl Metrics {
         }
     }
 
-    /// Sums where a row has one score.
+    /// Computes the sums of a shard for tasks with one score per row.
     fn sum<'a>(&self, shard: &EncodedShard, scored: impl Fn(usize) -> Option<Scored<'a>>) -> Partial {
         let part = |segment: Segment| {
             let asked = self.scoring.segments[segment as usize] && !shard.range(segment).is_empty();
@@ -141,12 +145,12 @@ impl Metrics {
         Partial::Sum(Box::new(Segment::ALL.map(part)))
     }
 
-    /// Sums of many classes, from the scores of all of them if they are kept.
+    /// Computes the multiclass sums of a shard, using the cached scores of all classes if they are available.
     fn sum_classes(&self, shard: &EncodedShard, target: &[f64], kept: Option<&Kept>) -> Partial {
         let mut tallies = Segment::ALL.map(|_| Tally::new(self.scoring.outputs));
         let mut add = |row: usize, scores: &[f64]| {
             let weight = shard.weight.as_ref().map_or(1.0, |w| w[row]);
-            // Rows stand segment by segment: the row's is that of the last bound up to it.
+            // Rows are ordered by split, so the number of boundaries at or before the row is the index of its split.
             let segment = shard.bounds[1..3].iter().filter(|bound| **bound <= row).count();
             tallies[segment].add(scores, target[row], weight);
         };
@@ -168,7 +172,7 @@ impl Metrics {
         Partial::Sum(Box::new(sums))
     }
 
-    /// Takes in the first step's total.
+    /// Validates and stores the merged sums of the first step.
     fn take_sums(&self, state: &mut State, total: PerSegment<Sums>) -> Result<(), LearnError> {
         for (i, (segment, part)) in Segment::ALL.into_iter().zip(total).enumerate() {
             let Some(sums) = part else { continue };
@@ -182,7 +186,7 @@ impl Metrics {
         Ok(())
     }
 
-    /// Starts to rank the group of classes from `first` on, if there is one.
+    /// Starts ranking the group of classes that begins at `first`. Returns `Done` if there is nothing left to rank.
     fn begin_group(&self, state: &mut State, first: usize) -> Progress {
         let classes = self.scoring.group(first);
         let create = |ranking: usize| {
@@ -197,7 +201,7 @@ impl Metrics {
         progress
     }
 
-    /// Applies the outcomes of a ranking step, and goes on to the next group of classes after the last one.
+    /// Applies the results of a ranking step. When the current group of classes is finished, starts the next one.
     pub fn apply_ranks(&self, state: &mut State, results: RankResults) -> Result<Progress, LearnError> {
         let ranks = state.ranks.as_mut().ok_or_else(create_mismatch_error)?;
         ranks.apply(results)?;
@@ -209,6 +213,7 @@ impl Metrics {
         Ok(self.begin_group(state, next))
     }
 
+    /// Computes the metric at index `at` for one split.
     fn value(&self, at: usize, sums: &Sums, table: Option<&Table>, scans: &[Scan]) -> Outcome {
         sums.weighs()?;
         let scan = |class: usize| &scans[class * Segment::ALL.len()];
@@ -225,13 +230,13 @@ impl Metrics {
             (How::Classes(of), Some(table)) => of(table),
             (How::Areas { weighted }, Some(table)) => table.area(weighted, |class| scan(class).auc()),
             (How::Classes(_) | How::Areas { .. }, None) | (How::Queries(_) | How::Clusters, _) => {
-                Err("it is a metric of another task")
+                Err("the metric does not apply to this task")
             }
         }?;
         if value.is_finite() { Ok(value) } else { Err(TOO_LARGE) }
     }
 
-    /// What is known of one segment goes into the result.
+    /// Computes all metrics of one split and adds them to `output`.
     fn measure(&self, segment: Segment, sums: &Sums, scans: &[Scan], output: &mut MetricsOutput) {
         let name = segment.name().to_owned();
         output.rows.insert(name.clone(), sums.rows);
@@ -256,33 +261,33 @@ impl Metrics {
     }
 }
 
-/// Rows that cannot be measured end the job, with their number and what to do.
+/// Returns an error if any rows cannot be evaluated. The message gives their count and a fix.
 fn check(task: Task, segment: Segment, sums: &Sums) -> Result<(), LearnError> {
     let faults = sums.faults;
     let name = segment.name();
     let target = match task {
         Task::Binary | Task::Anomaly => "a target other than 0 and 1: remove them or set `columns.positive`",
         Task::Regression | Task::Ranking => "a missing or infinite target: remove them",
-        Task::Multiclass => "a target that is no class of the model: correct them",
-        Task::Cluster => "a target, which clusters have none",
+        Task::Multiclass => "a target that is not one of the model's classes: correct the labels",
+        Task::Cluster => "a target, but clustering does not use one",
     };
     let cases = [
         (faults.target, target),
-        (faults.weight, "a missing, infinite or negative weight: correct it"),
-        (faults.score, "no finite prediction: impute missing features, limit large ones"),
+        (faults.weight, "a missing, infinite or negative weight: correct the weights"),
+        (faults.score, "no finite prediction: impute missing features and clip extreme values"),
     ];
     match cases.iter().find(|(rows, _)| *rows > 0) {
-        Some((rows, what)) => Err(LearnError::Data(format!("{rows} rows of segment {name} have {what}"))),
+        Some((rows, what)) => Err(LearnError::Data(format!("{rows} rows of the {name} split have {what}"))),
         None => Ok(()),
     }
 }
 
-/// What a worker keeps of a shard.
+/// The scores that a worker caches for one shard between steps.
 #[derive(Default)]
 pub(super) struct Scores(Option<Kept>);
 
 impl Scores {
-    /// What is kept of the classes from `first` on.
+    /// Returns the cached scores if they belong to the group of classes that begins at `first`.
     fn of(&self, first: usize) -> Option<&Kept> {
         self.0.as_ref().filter(|kept| kept.first == first)
     }
@@ -374,7 +379,7 @@ impl Algorithm for Metrics {
         match total {
             None => Ok(Progress::Done),
             Some(Partial::Unfit) => {
-                Err(LearnError::Data("rows cannot be measured: they have no target, their scores are not numbers, or their columns are not those of the model".into()))
+                Err(LearnError::Data("cannot evaluate the rows: they have no target, their scores are not numeric, or their columns do not match the model".into()))
             }
             Some(Partial::Sum(total)) => {
                 self.take_sums(state, *total)?;
@@ -402,9 +407,14 @@ impl Algorithm for Metrics {
     }
 }
 
-/// `metrics` with its parameters checked: `task` (binary, regression, multiclass, ranking), `model` (as JSON) or `scores` (the name
-/// of a numeric column that holds them; of many classes the names of all), `metrics` (names; the usual ones), `segments` (names; all), `per_pass`
-/// (distinct scores of a span, and of a step that the coordinator merges), `draw` (of training rows, for which the model's predictions are described).
+/// Validates the parameters and builds the `metrics` program.
+///
+/// * `task`: the task, such as binary, regression, multiclass or ranking.
+/// * `model` (as JSON) or `scores`: the name of a numeric score column, or one name per class for multiclass.
+/// * `metrics`: the metric names. Defaults to the task's default metrics.
+/// * `segments`: the names of the data splits to evaluate. Defaults to all.
+/// * `per_pass`: the maximum number of distinct scores in a span, and in a step that the coordinator merges.
+/// * `draw`: the sample of training rows on which the model's predictions are profiled.
 pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
     let mut params: Params = params(spec)?;
     let (model, segments) = (params.model.take(), segments(&params.segments)?);
@@ -422,7 +432,7 @@ pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, Learn
     let (task, per_pass) = (params.task, params.per_pass);
     if task == Task::Cluster {
         let Some(Model::Clusters(model)) = model else {
-            return Err(wrong("model", "clusters are measured by their model".into()));
+            return Err(wrong("model", "clustering metrics require the clustering model".into()));
         };
         let names = metrics.iter().map(|metric| metric.name).collect();
         return Ok(beside(ClusterMetrics::new(&model, &spec.schema, level, segments, names), predictions));
@@ -435,7 +445,7 @@ pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, Learn
     Ok(beside(Metrics { task, scoring, metrics, per_pass, cut, is_drawn: true }, predictions))
 }
 
-/// Metrics of rankings over these scores.
+/// Creates the evaluator of learning-to-rank metrics for the given scores.
 pub(super) fn of_queries(scoring: Scoring, metrics: &[&'static Metric]) -> QueryMetrics {
     let of = |metric: &&Metric| if let How::Queries(query) = metric.how { Some((metric.name, query)) } else { None };
     let (metrics, segments) = (metrics.iter().filter_map(of).collect(), scoring.segments);

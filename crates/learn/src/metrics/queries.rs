@@ -1,6 +1,8 @@
-//! Metrics of rankings: means over queries, each counted with its weight. A query stands whole in a shard and a segment,
-//! so that a shard contributes sums. Rows of one score stay in their canonical order; a query without a relevant row
-//! counts 1, as in LightGBM.
+//! Learning-to-rank metrics: NDCG, MAP, MRR and recall at k.
+//!
+//! Each metric is a weighted mean over query groups. A query group never spans shards or data splits, so each shard
+//! contributes plain sums. Rows with equal scores keep their canonical order. As in LightGBM, a query without relevant
+//! rows scores 1.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,50 +15,50 @@ use crate::shard::{EncodedShard, Segment};
 use crate::statistics::PerSegment;
 use crate::statistics::compensated::Compensated;
 
-/// What is measured of a query.
+/// The kind of a per-query metric.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Measure {
-    /// Normalised discounted cumulative gain, gains 2^label − 1.
+    /// Normalized discounted cumulative gain, with gains 2^label − 1.
     Ndcg,
     /// Average precision.
     Map,
     /// 1 / rank of the first relevant row.
     Mrr,
-    /// Share of the relevant rows.
+    /// The fraction of the relevant rows that are retrieved.
     Recall,
 }
 
-/// A measure of the first ranks of queries.
+/// A per-query metric with an optional cutoff.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct QueryMetric {
-    /// What is measured.
+    /// The kind of metric.
     pub measure: Measure,
-    /// Of how many ranks; absent: of all.
+    /// The number of top ranks to consider, or `None` for all.
     pub at: Option<u32>,
 }
 
-/// All metrics of rankings.
+/// All learning-to-rank metrics.
 #[rustfmt::skip]
 pub(super) const ROWS: [Metric; 20] = {
     use Measure::{Map, Mrr, Ndcg, Recall};
-    const NDCG: &str = "normalised discounted cumulative gain of the first k ranks, gains 2^label − 1";
-    const MAP: &str = "mean average precision of the first k ranks";
-    const RECALL: &str = "share of a query's relevant rows among the first k";
+    const NDCG: &str = "normalized discounted cumulative gain of the top k results, with gains 2^label − 1";
+    const MAP: &str = "mean average precision of the top k results";
+    const RECALL: &str = "fraction of a query's relevant rows that are in the top k results";
     [
-        Metric { same: &["ndcg_score"], ..row("ndcg", Ndcg, None, true, "normalised discounted cumulative gain of all ranks, gains 2^label − 1") },
+        Metric { same: &["ndcg_score"], ..row("ndcg", Ndcg, None, true, "normalized discounted cumulative gain of all results, with gains 2^label − 1") },
         row("ndcg@1", Ndcg, Some(1), false, NDCG),
         row("ndcg@3", Ndcg, Some(3), false, NDCG),
         row("ndcg@5", Ndcg, Some(5), true, NDCG),
         row("ndcg@10", Ndcg, Some(10), true, NDCG),
         row("ndcg@20", Ndcg, Some(20), false, NDCG),
         row("ndcg@100", Ndcg, Some(100), false, NDCG),
-        Metric { same: &["mean_average_precision"], ..row("map", Map, None, false, "mean average precision of all ranks") },
+        Metric { same: &["mean_average_precision"], ..row("map", Map, None, false, "mean average precision of all results") },
         row("map@1", Map, Some(1), false, MAP),
         row("map@3", Map, Some(3), false, MAP),
         row("map@5", Map, Some(5), false, MAP),
         row("map@10", Map, Some(10), true, MAP),
         row("map@100", Map, Some(100), false, MAP),
-        Metric { same: &["mean_reciprocal_rank"], ..row("mrr", Mrr, None, true, "mean of 1 / rank of the first relevant row") },
+        Metric { same: &["mean_reciprocal_rank"], ..row("mrr", Mrr, None, true, "mean reciprocal rank: the mean of 1 / rank of the first relevant row") },
         row("recall@1", Recall, Some(1), false, RECALL),
         row("recall@3", Recall, Some(3), false, RECALL),
         row("recall@5", Recall, Some(5), false, RECALL),
@@ -82,27 +84,27 @@ impl QueryMetric {
     }
 }
 
-/// Gives the score of every row of a shard.
+/// A function that returns the score of every row of a shard.
 pub(super) type Scores = dyn Fn(&EncodedShard) -> Vec<f64> + Send + Sync;
 
-/// Metrics of rankings over shards: a single step.
+/// The single-step algorithm that computes learning-to-rank metrics over shards.
 pub(super) struct QueryMetrics {
-    /// Scores of all rows of a shard; fewer where it has none.
+    /// Returns the scores of all rows of a shard. The result is shorter if the shard cannot be scored.
     pub scores: Box<Scores>,
-    /// What is measured, by name.
+    /// The metrics to compute, with their names.
     pub metrics: Vec<(&'static str, QueryMetric)>,
-    /// Segments that are measured.
+    /// The data splits to evaluate.
     pub segments: Segments,
 }
 
-/// Sums over the queries of a segment.
+/// Sums over the queries of one data split.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Sums {
     rows: u64,
     weight: Compensated,
     /// Σ weight · value of each metric.
     values: Vec<Compensated>,
-    /// Rows without a label, a weight, a score.
+    /// The numbers of rows with an invalid label, weight and score.
     faults: [u64; 3],
 }
 
@@ -115,11 +117,11 @@ impl Merge for Sums {
     }
 }
 
-/// What a shard contributes.
+/// The partial result of one or more shards.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Partial {
     Sums(Box<PerSegment<Sums>>),
-    /// The shard has no target, no queries, or scores that are not numbers.
+    /// The shard has no target, no query column, or non-numeric scores.
     Unfit,
 }
 
@@ -167,15 +169,15 @@ fn faults(scores: &[f64], target: &[f64], weights: Option<&[f64]>) -> [u64; 3] {
     ]
 }
 
-/// Rows that cannot be measured end the job, with their number and what to do.
+/// Returns an error if any rows cannot be evaluated. The message gives their count and a fix.
 fn check(segment: Segment, sums: &Sums) -> Result<(), LearnError> {
     let cases = [
-        "a target that is no whole number from 0 to 31: make it one in `prepare`",
-        "a missing, infinite or negative weight: correct it",
-        "no finite prediction: impute missing features, limit large ones",
+        "a target that is not an integer from 0 to 31: convert it in `prepare`",
+        "a missing, infinite or negative weight: correct the weights",
+        "no finite prediction: impute missing features and clip extreme values",
     ];
     match sums.faults.iter().zip(cases).find(|(rows, _)| **rows > 0) {
-        Some((rows, what)) => Err(LearnError::Data(format!("{rows} rows of segment {} have {what}", segment.name()))),
+        Some((rows, what)) => Err(LearnError::Data(format!("{rows} rows of the {} split have {what}", segment.name()))),
         None => Ok(()),
     }
 }
@@ -211,8 +213,7 @@ impl Algorithm for QueryMetrics {
         match total {
             None => {}
             Some(Partial::Unfit) => {
-                let message = "rows cannot be ranked: they have no target or query, their scores are not numbers, or their columns \
-                    are not those of the model";
+                let message = "cannot rank the rows: they have no target or query, their scores are not numeric, or their columns do not match the model";
                 return Err(LearnError::Data(message.into()));
             }
             Some(Partial::Sums(total)) => {
@@ -235,7 +236,7 @@ impl Algorithm for QueryMetrics {
             let values = output.segments.entry(name.clone()).or_default();
             for ((name_of, _), sum) in self.metrics.iter().zip(&sums.values) {
                 let reason = match weight {
-                    _ if !weight.is_finite() => "the sum of the weights is too large for a number",
+                    _ if !weight.is_finite() => "the sum of the weights is too large to represent",
                     _ if weight <= 0.0 => "all weights are 0",
                     _ => {
                         values.insert((*name_of).to_owned(), Some(sum.value() / weight));

@@ -1,8 +1,9 @@
-//! The steps of exact ranks: a range-partitioned sort of the scores that returns one summary per range.
+//! Distributed exact ranking: a range-partitioned sort of the scores that returns one summary per range.
 //!
-//! A *ranking* is the rows of one segment, ordered by one score. Histograms first cut each ranking into *spans* with a bounded
-//! number of distinct keys, and give the weight of each class above every span. The spans can then be scanned in any order, and
-//! by any process. Their boundaries depend only on the data, so the cluster never changes a bit of the result.
+//! A *ranking* is the rows of one data split, ordered by one score. Histograms first divide each ranking into *spans*
+//! with a bounded number of distinct keys, and give the weight of each class above every span. The spans can then be
+//! scanned in any order and by any process. Their boundaries depend only on the data, so the result is bit-for-bit
+//! identical on any cluster.
 
 use std::ops::AddAssign;
 
@@ -21,7 +22,7 @@ use crate::statistics::{Runs, merge_runs};
 pub(super) struct RankTask {
     pub ranking: usize,
     keys: KeyRange,
-    /// Whether every weight of the ranking is 1.
+    /// True if every weight in the ranking is 1.
     is_unweighted: bool,
     /// The base-2 logarithm of the bucket width of a histogram, or `None` to collect the distinct keys.
     shift: Option<u32>,
@@ -55,7 +56,7 @@ pub(super) enum RankResult {
 
 /// The pieces of the tasks that have rows, by task number.
 pub(super) type RankPieces = Runs<u32, RankPiece>;
-/// Tasks to reduce, by task number. A task that collects a span has the scan at the top of that span.
+/// The tasks to reduce, by task number. A task that collects a span includes the scan state at the top of that span.
 pub(super) type RankRequest = Vec<(u32, Option<Scan>)>;
 /// Outcomes by task number.
 pub(super) type RankResults = Vec<(u32, RankResult)>;
@@ -100,7 +101,7 @@ pub(super) fn reduce_pieces(request: RankRequest, pieces: RankPieces) -> Result<
 }
 
 pub(super) fn create_mismatch_error() -> LearnError {
-    LearnError::Data("the scores of a step do not match those that earlier steps counted".into())
+    LearnError::Data("the scores of this step do not match the counts from earlier steps".into())
 }
 
 /// A ranking that is not yet cut into spans.
@@ -131,16 +132,16 @@ pub(super) struct PlannedTask {
     pub start: Option<Scan>,
 }
 
-/// The coordinator's state while some rankings are sorted.
+/// The coordinator's state while a set of rankings is being sorted.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RankProgress {
-    /// The most distinct keys of a span, and of a step that the coordinator merges.
+    /// The maximum number of distinct keys in a span, and in a step that the coordinator merges.
     limit: u64,
     /// Empty once the spans are known.
     rankings: Vec<RankingCells>,
     /// Ordered by ranking and key.
     spans: Vec<RankSpan>,
-    /// The workers of the next step.
+    /// The shuffle capacity of the workers in the next step.
     #[serde(skip)]
     pub capacity: ShuffleCapacity,
 }
@@ -152,7 +153,7 @@ impl RankProgress {
         progress
     }
 
-    /// Joins neighbouring cells into spans, unless a cell must be split first.
+    /// Merges adjacent cells into spans. Does nothing while any cell still needs to be split.
     fn cut_spans(&mut self) {
         if self.rankings.iter().flat_map(|ranking| &ranking.cells).any(|cell| cell.max_keys() > self.limit) {
             return;
@@ -184,7 +185,7 @@ impl RankProgress {
     fn select_spans(&self) -> Vec<usize> {
         let pending = || self.spans.iter().enumerate().filter(|(_, span)| !span.is_done);
         let room = self.capacity.rows_per_step(self.limit).max(1);
-        // If the table is sorted by score, neighbouring spans lie on the same worker. Evenly spaced spans lie on all of them.
+        // If the table is sorted by score, adjacent spans are on the same worker. Evenly spaced spans use all workers.
         let steps = pending().map(|(_, span)| span.max_keys).sum::<u64>().div_ceil(room);
         let stride = if self.capacity.workers > 1 { steps.max(1) as usize } else { 1 };
         let mut keys = 0;

@@ -1,5 +1,8 @@
-//! Exact ranks: scores as order-preserving keys, the distinct keys of a span with the weights of both classes, and the scan
-//! over them that adds up area and precision. Without weights everything is a count, so the area is an exact integer.
+//! ROC AUC and average precision, computed by scanning the scores in descending order.
+//!
+//! Scores are converted to order-preserving integer keys. Each span (a range of keys, see `ranker`) is reduced to its
+//! distinct keys with the weight of each class, and then scanned. Without row weights all quantities are counts, so the
+//! area is accumulated as an exact integer.
 
 use std::ops::AddAssign;
 
@@ -30,7 +33,7 @@ pub(super) fn find_range(ranges: &[KeyRange], key: u64) -> Option<usize> {
     (ranges[position].first <= key).then_some(position)
 }
 
-/// An amount of each class.
+/// A count or weight for each of the two classes.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(super) struct Classes<T> {
     positive: T,
@@ -51,7 +54,7 @@ impl<T: Default> Classes<T> {
     }
 }
 
-/// Distinct keys of a span, ascending, with the weight of each class.
+/// The distinct keys of a span in ascending order, with the count or weight of each class.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Entries {
     Unit(Counted),
@@ -59,7 +62,7 @@ pub(super) enum Entries {
 }
 
 impl Entries {
-    /// Returns the entries of each range in one segment of a shard. Rows with equal keys are added in their order.
+    /// Returns the entries of each range for one data split of a shard. Rows with equal keys are summed in row order.
     pub fn collect(ranges: &[KeyRange], is_unweighted: bool, scored: &Scored) -> Vec<Self> {
         let locate = |(score, target, weight): (f64, f64, f64)| {
             let key = key(score);
@@ -80,12 +83,12 @@ impl Entries {
         keys.into_iter().map(sort).collect()
     }
 
-    /// Whether both are counted, or both weighed.
+    /// Returns true if both are unweighted or both are weighted.
     pub fn is_like(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }
 
-    /// Whether the shard has no row in the span.
+    /// Returns true if there are no rows in the span.
     pub fn is_empty(&self) -> bool {
         match self {
             Entries::Unit(counted) => counted.is_empty(),
@@ -99,25 +102,25 @@ impl Merge for Entries {
         match (self, right) {
             (Entries::Unit(left), Entries::Unit(right)) => left.merge(right),
             (Entries::Weighted(left), Entries::Weighted(right)) => merge_runs(left, right),
-            // The message that every shard answers says which of the two it is; others are not merged.
-            _ => debug_assert!(false, "entries that are not alike"),
+            // The step input fixes the variant for every shard, and callers check it before merging.
+            _ => debug_assert!(false, "cannot merge weighted and unweighted entries"),
         }
     }
 }
 
-/// Thresholds from the highest down: what is above the current one, and the sums so far.
+/// The running totals of a scan over all thresholds, from the highest score down.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Scan {
-    /// Rows above, where every weight is 1.
+    /// The numbers of positive and negative rows above the current threshold, if every weight is 1.
     counts: (u64, u64),
-    /// Twice the area in rows × rows.
+    /// Twice the unnormalized area under the ROC curve, if every weight is 1.
     twice_area: u128,
     positive: Compensated,
     negative: Compensated,
     area: Compensated,
-    /// Σ weight of positives at a threshold × precision there.
+    /// Σ over thresholds of (positive weight at the threshold) · (precision at the threshold).
     precision: Compensated,
-    /// Followed only where it is asked for.
+    /// The state for gains, lift and KS. It is tracked only if one of those metrics is requested.
     pub tops: Option<Tops>,
 }
 
@@ -143,7 +146,7 @@ impl Scan {
         }
     }
 
-    /// Adds the entries of its span.
+    /// Adds the entries of this scan's span.
     pub fn take(&mut self, entries: &Entries) {
         match entries {
             Entries::Unit(counted) => counted.descending().for_each(|(positive, negative)| self.count(positive, negative)),
@@ -177,7 +180,7 @@ impl Scan {
         }
     }
 
-    /// Area under the receiver operating characteristic.
+    /// Returns the area under the ROC curve.
     pub fn auc(&self) -> Result<f64, &'static str> {
         let (above, below) = self.counts;
         let weights = (self.positive.value(), self.negative.value());
@@ -191,11 +194,11 @@ impl Scan {
         }
     }
 
-    /// Average precision.
+    /// Returns the average precision.
     pub fn average_precision(&self) -> Result<f64, &'static str> {
         let positive = self.counts.0 as f64 + self.positive.value();
         if positive > 0.0 { Ok(self.precision.value() / positive) } else { Err("no row is positive") }
     }
 }
 
-const ONE_CLASS: &str = "the segment has one class only";
+const ONE_CLASS: &str = "the split contains only one class";

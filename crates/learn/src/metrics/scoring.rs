@@ -1,4 +1,5 @@
-//! Where the scores of a shard come from, a model or columns, and which of them a worker keeps. It measures nothing.
+//! Score sources for evaluation: obtains a shard's scores from a model or from columns, and selects those that a worker
+//! caches.
 
 use std::ops::Range;
 
@@ -11,12 +12,12 @@ use crate::program::ProgramSpec;
 use crate::shard::{EncodedShard, Schema, Segment};
 use crate::statistics::numbers;
 
-/// Classes that are ranked at a time; a worker keeps their scores.
+/// The number of classes that are ranked at a time. A worker caches the scores of these classes.
 pub(super) const GROUP: usize = 16;
-/// Scores that are computed at a time where none are kept.
+/// The maximum number of scores computed in one batch.
 const BLOCK: usize = 1 << 19;
 
-/// Columns that hold scores: one, or one for each class.
+/// The names of the score columns: a single one, or one per class.
 #[derive(Deserialize)]
 #[serde(untagged)]
 pub(super) enum Names {
@@ -30,38 +31,37 @@ enum Source {
     Columns(Vec<usize>),
 }
 
-/// Whether each segment is measured.
+/// For each data split, true if it is evaluated.
 pub(super) type Segments = [bool; Segment::ALL.len()];
 
-/// The segments of these names; all where there are none.
+/// Parses the names of data splits. An empty list selects all splits.
 pub(super) fn segments(names: &[String]) -> Result<Segments, LearnError> {
     let mut out = [names.is_empty(); Segment::ALL.len()];
     for name in names {
-        let unknown = || wrong("segments", format!("`{name}` is not a segment, use train, validation or test"));
+        let unknown = || wrong("segments", format!("unknown split `{name}`; use train, validation or test"));
         out[Segment::of_name(name).ok_or_else(unknown)? as usize] = true;
     }
     Ok(out)
 }
 
-/// How rows are scored.
+/// Produces the scores of the rows to evaluate.
 pub(super) struct Scoring {
     source: Source,
     schema: Schema,
-    /// Segments whose rows are scored.
+    /// The data splits whose rows are scored.
     pub segments: Segments,
-    /// Scores of a row: one, or a probability for each class.
+    /// The number of scores per row: one, or one probability per class.
     pub outputs: usize,
 }
 
-/// Scores of a shard that no later step needs to compute again: those of the classes from `first` on that are ranked
-/// together, class after class.
+/// The cached scores of a shard for the group of classes that begins at `first`, stored class by class.
 pub(super) struct Kept {
     pub first: usize,
     pub scores: Vec<f64>,
 }
 
 impl Scoring {
-    /// Scores of a model, or those that columns hold.
+    /// Creates a scorer from either a model or score columns.
     pub fn new(
         spec: &ProgramSpec,
         task: Task,
@@ -83,29 +83,29 @@ impl Scoring {
                 let outputs = columns.len();
                 (Source::Columns(columns), outputs)
             }
-            _ => return Err(wrong("model", "give either `model` or `scores`".into())),
+            _ => return Err(wrong("model", "specify either `model` or `scores`".into())),
         };
         match (task == Task::Multiclass, outputs) {
             (false, 1) | (true, 2..) => Ok(Self { source, schema, segments, outputs }),
-            (false, _) => Err(wrong("scores", format!("task {} has one score a row", task.name()))),
-            (true, _) => Err(wrong("scores", "task multiclass has two scores a row or more, one for each class".into())),
+            (false, _) => Err(wrong("scores", format!("task {} requires exactly one score column", task.name()))),
+            (true, _) => Err(wrong("scores", "task multiclass requires at least two score columns, one per class".into())),
         }
     }
 
-    /// Scores that stand in the first columns, of every segment.
+    /// Creates a scorer that reads the scores of all splits from the first `outputs` columns.
     pub fn of_columns(outputs: usize) -> Self {
         let source = Source::Columns((0..outputs).collect());
         Self { source, schema: Schema::default(), segments: [true; Segment::ALL.len()], outputs }
     }
 
-    /// The classes that are ranked together, from `first` on.
+    /// Returns the group of classes that begins at `first` and is ranked together.
     pub fn group(&self, first: usize) -> Range<usize> {
         first..self.outputs.min(first + GROUP)
     }
 
-    /// Names of the classes: the schema's, or their numbers.
+    /// Returns the class names from the schema, or the class indices if the schema has none that fit.
     pub fn names(&self) -> Vec<String> {
-        // Two classes have one score.
+        // A binary model has one score but two classes.
         let classes = self.outputs.max(2);
         match self.schema.classes.len() == classes {
             true => self.schema.classes.clone(),
@@ -113,7 +113,7 @@ impl Scoring {
         }
     }
 
-    /// Spans of a shard's rows that are scored: neighbours in one.
+    /// Returns the row ranges of a shard to score, with adjacent ranges merged.
     fn spans(&self, shard: &EncodedShard) -> Vec<Range<usize>> {
         let mut out: Vec<Range<usize>> = Vec::new();
         for rows in Segment::ALL.into_iter().filter(|segment| self.segments[*segment as usize]).map(|s| shard.range(s)) {
@@ -125,8 +125,8 @@ impl Scoring {
         out
     }
 
-    /// Calls `with` for every row of a shard that is scored and its scores; `None` where a column is not numeric, or the shard not as the
-    /// model's schema says.
+    /// Calls `visit` with the index and scores of every scored row of a shard. Returns `None` if a score column is not
+    /// numeric or the shard does not match the model's schema.
     pub fn each_row(&self, shard: &EncodedShard, mut with: impl FnMut(usize, &[f64])) -> Option<()> {
         let size = (BLOCK / self.outputs).max(1);
         for rows in self.spans(shard) {
@@ -138,8 +138,8 @@ impl Scoring {
         Some(())
     }
 
-    /// The scores that a worker keeps of a shard: those of a group of classes, NaN where none is asked for. Empty where [`Scoring::each_row`] gives
-    /// nothing.
+    /// Computes the scores that a worker caches for a shard: those of one group of classes, with NaN for rows that are
+    /// not evaluated. The scores are empty if the shard cannot be scored.
     pub fn keep(&self, shard: &EncodedShard, first: usize) -> Kept {
         if self.outputs == 1 {
             return Kept { first, scores: self.keep_one(shard).unwrap_or_default() };
@@ -152,7 +152,7 @@ impl Scoring {
         Kept { first, scores: done.map(|()| scores).unwrap_or_default() }
     }
 
-    /// Scores of a shard whose rows have one each.
+    /// Computes the scores of a shard with one score per row.
     fn keep_one(&self, shard: &EncodedShard) -> Option<Vec<f64>> {
         let spans = self.spans(shard);
         if spans.first() == Some(&(0..shard.rows)) {
@@ -165,7 +165,7 @@ impl Scoring {
         Some(out)
     }
 
-    /// Scores of some rows, row after row.
+    /// Returns the scores of a range of rows, in row-major order.
     fn scores(&self, shard: &EncodedShard, rows: Range<usize>) -> Option<Vec<f64>> {
         match &self.source {
             Source::Model(model) => self.follows_schema(shard).then(|| model.predict(shard, rows)),
@@ -186,7 +186,7 @@ impl Scoring {
     }
 }
 
-/// Places of columns in the schema.
+/// Returns the indices of the named columns in the schema.
 fn places(names: &Names, schema: &Schema) -> Result<Vec<usize>, LearnError> {
     let names = match names {
         Names::One(name) => std::slice::from_ref(name),
@@ -199,7 +199,7 @@ fn places(names: &Names, schema: &Schema) -> Result<Vec<usize>, LearnError> {
     names.iter().map(place).collect()
 }
 
-/// A parameter that is wrong.
+/// Creates the error for an invalid parameter.
 pub(super) fn wrong(name: &str, message: String) -> LearnError {
     LearnError::param(name, message)
 }

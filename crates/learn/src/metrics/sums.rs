@@ -1,5 +1,7 @@
-//! Metrics that are weighted sums over rows. Sums are compensated, so that they agree with any other order of
-//! adding; the target's variance is merged by Chan's formula.
+//! Metrics that are weighted sums over rows, such as log loss, RMSE and R².
+//!
+//! Sums use compensated summation, so that they agree closely with any other summation order. The variance of the
+//! target is merged with Chan's formula.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,23 +15,23 @@ use crate::model::Task;
 use crate::statistics::compensated::Compensated;
 use crate::statistics::{Runs, merge_runs};
 
-/// Bins of probabilities in which calibration is measured.
+/// The number of probability bins for the calibration error.
 const BINS: usize = 10;
-/// Likeliest classes of a row that are told apart.
+/// The largest k for top-k accuracy.
 const TOP: usize = 5;
 
-/// Rows of one segment of a shard: what is scored, learnt and how much it weighs.
+/// The scores, targets and weights of one data split in one shard.
 pub(super) struct Scored<'a> {
     pub scores: &'a [f64],
     pub target: &'a [f64],
-    /// The target of rows that count as positive: 1, or the number of a class against all others.
+    /// The target value that counts as positive: 1, or a class index for one-vs-rest.
     pub positive: f64,
-    /// Absent: all 1.
+    /// `None` means that every weight is 1.
     pub weight: Option<&'a [f64]>,
 }
 
 impl Scored<'_> {
-    /// (score, target, weight) of every row.
+    /// Returns (score, target, weight) for every row.
     pub fn rows(&self) -> impl Iterator<Item = (f64, f64, f64)> + Clone + '_ {
         let weights = self.weight;
         let weight = move |i: usize| weights.map_or(1.0, |w| w[i]);
@@ -37,7 +39,7 @@ impl Scored<'_> {
     }
 }
 
-/// Rows that no metric can take; the job ends with their number.
+/// The numbers of rows with an invalid target, score or weight. Any such row fails the job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Faults {
     pub target: u64,
@@ -45,11 +47,11 @@ pub(super) struct Faults {
     pub weight: u64,
 }
 
-/// Everything of one segment that the metrics of a task need, but the ranking.
+/// The sufficient statistics of one data split for all metrics that do not need ranks.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Sums {
     pub rows: u64,
-    /// Every weight is 1.
+    /// True if every weight is 1.
     pub unit: bool,
     pub faults: Faults,
     pub weight: Compensated,
@@ -61,15 +63,16 @@ pub(super) struct Sums {
     false_positive: Compensated,
     correct: Compensated,
     target: Spread,
-    /// Σ w·(p − y) in each bin of probabilities.
+    /// Σ w·(p − y) in each probability bin, for the calibration error.
     surplus: [f64; BINS],
-    /// Many classes: weight of the rows whose class is the likeliest, the second likeliest ….
+    /// Multiclass only: the weight of the rows whose true class has the highest probability, the second highest, and so
+    /// on.
     pub places: [Compensated; TOP],
-    /// Of each metric that is asked for the sum of its own term, if it has one.
+    /// For each requested metric, the sum of its per-row term, if it has one.
     pub terms: Vec<Option<Compensated>>,
-    /// What pictures need.
+    /// The data for the evaluation curves.
     pub shape: Shape,
-    /// Many classes: weight by true class · classes + predicted class.
+    /// Multiclass only: the weight of each confusion matrix cell, keyed by `true_class * classes + predicted_class`.
     pub confusion: Runs<u32, Compensated>,
 }
 
@@ -124,7 +127,7 @@ impl Merge for Spread {
     }
 }
 
-/// −ln of a probability, clipped as scikit-learn does for f64.
+/// Returns −ln of a probability, which is clipped as scikit-learn does for `f64`.
 #[inline(always)]
 pub(super) fn surprise(probability: f64) -> f64 {
     -math::ln(clipped(probability))
@@ -136,7 +139,8 @@ fn clipped(probability: f64) -> f64 {
     if clipped > 1.0 - f64::EPSILON { 1.0 - f64::EPSILON } else { clipped }
 }
 
-/// The bits of [`Sums::of`] for rows that weigh 1, without a branch that a row decides: a search asks it of every trial.
+/// A branch-free SIMD kernel for [`MetricSums::from_rows`] on unweighted binary rows, with bit-for-bit identical
+/// results. A hyperparameter search runs it for every trial.
 struct TwoClasses<'a> {
     cut: f64,
     errors: bool,
@@ -145,7 +149,7 @@ struct TwoClasses<'a> {
 }
 
 impl Kernel for TwoClasses<'_> {
-    /// None where a row is not sound.
+    /// `None` if any row is invalid.
     type Output = Option<Sums>;
 
     #[inline(always)]
@@ -175,13 +179,16 @@ impl Kernel for TwoClasses<'_> {
 }
 
 impl Sums {
-    /// No row yet, so that every weight is 1.
+    /// Returns the sums of no rows. `unit` starts as true.
     pub fn empty() -> Self {
         Self { unit: true, ..Self::default() }
     }
 
-    /// Sums of one segment of a shard where a row has one score; from `cut` on it is positive. Without one, classes are only counted.
-    /// Without `errors`, sums of the differences of probability and class may be left out.
+    /// Computes the sums of one split of a shard with one score per row.
+    ///
+    /// A row is predicted positive if its score is at least `threshold`. Without a threshold, only the class weights
+    /// are summed. If `needs_errors` is false, the sums of the differences between probability and label may be
+    /// skipped.
     pub fn of(task: Task, cut: Option<f64>, errors: bool, scored: &Scored) -> Self {
         let unit = scored.weight.is_none_or(|w| w.iter().all(|w| *w == 1.0));
         if let (Task::Binary, Some(cut), true) = (task, cut, unit)
@@ -213,6 +220,7 @@ impl Sums {
         sums
     }
 
+    /// Returns true if the row is valid. Otherwise counts it in `faults`.
     fn fits(&mut self, task: Task, score: f64, target: f64, weight: f64) -> bool {
         let good_target = match task {
             Task::Binary | Task::Anomaly => target == 0.0 || target == 1.0,
@@ -234,7 +242,7 @@ impl Sums {
         self.correct.add(if predicted == positive { weight } else { 0.0 });
     }
 
-    /// Whether there is a weight to divide by; if not, why.
+    /// Checks that the total weight is positive and finite, and returns the reason if it is not.
     pub fn weighs(&self) -> Result<(), &'static str> {
         let weight = self.weight.value();
         match () {
@@ -264,7 +272,7 @@ impl Sums {
         self.mean(self.absolute)
     }
 
-    /// Of two classes.
+    /// Returns the binary confusion matrix.
     pub fn decisions(&self) -> Decisions {
         Decisions {
             weight: self.weight.value(),
@@ -275,36 +283,36 @@ impl Sums {
         }
     }
 
-    /// Σ w·|y − f| / Σ w·|y|, from the mean of |y|.
+    /// Returns the weighted absolute percentage error Σ w·|y − f| / Σ w·|y|, given the mean of |y|.
     pub fn wape(&self, size: f64) -> Outcome {
         ratio(self.mean_absolute()?, size, "the target is 0 in every row")
     }
 
-    /// Source: Naeini, Cooper and Hauskrecht (2015), with bins of equal width.
+    /// Returns the expected calibration error with equal-width bins (Naeini, Cooper and Hauskrecht 2015).
     pub fn calibration_error(&self) -> Outcome {
         self.mean(Compensated::of(self.surplus.iter().map(|surplus| surplus.abs())))
     }
 
-    /// Share of the rows whose class is among the `k` likeliest, up to [`TOP`].
+    /// Returns the fraction of rows whose class is among the `k` most probable. `k` is at most [`MAX_TOP_K`].
     pub fn top(&self, k: usize) -> Outcome {
         self.mean(Compensated::of(self.places[..k].iter().map(|weight| weight.value())))
     }
 
-    /// 1 − Σ w·(y − f)² / Σ w·(y − ȳ)².
+    /// Returns the coefficient of determination, 1 − Σ w·(y − f)² / Σ w·(y − ȳ)².
     pub fn r2(&self) -> Outcome {
         if self.target.min >= self.target.max {
             return Err("the target is constant");
         }
-        // Divided by an infinity, any error would count as none.
+        // With an infinite denominator, any error would give a perfect score.
         if !self.target.m2.is_finite() {
-            return Err("the variance of the target is too large for a number");
+            return Err("the variance of the target is too large to represent");
         }
         Ok(1.0 - self.squared.value() / self.target.m2)
     }
 }
 
-/// Not a metric's fault: no sum over rows can be trusted.
-const WEIGHTS_OVERFLOW: &str = "the sum of the weights is too large for a number";
+/// The reason reported for every metric when the total weight overflows.
+const WEIGHTS_OVERFLOW: &str = "the sum of the weights is too large to represent";
 
 pub(super) fn ratio(part: f64, whole: f64, reason: &'static str) -> Outcome {
     if whole > 0.0 { Ok(part / whole) } else { Err(reason) }

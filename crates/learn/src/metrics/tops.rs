@@ -1,23 +1,25 @@
-//! What the rows of the highest scores hold: gains, lift, and how far the classes lie apart. It follows a ranking from the top, and knows
-//! the totals beforehand.
+//! Cumulative gains, lift and the Kolmogorov-Smirnov statistic.
+//!
+//! These are computed in one scan from the highest score down. The total weight of each class must be known in advance.
 
 use serde::{Deserialize, Serialize};
 
 use super::sums::ratio;
 use super::table::Outcome;
 
-/// Shares of all rows at which gains are taken, in percent.
+/// The percentages of top-scoring rows at which gains are reported.
 const PERCENTS: [u8; 5] = [1, 5, 10, 20, 50];
 
-/// A ranking down to some score.
+/// The state of a scan from the highest score down to the current one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Tops {
-    /// Weights of the positive and the negative rows: all, and those met.
+    /// The total (positive, negative) weights.
     all: (f64, f64),
+    /// The (positive, negative) weights scanned so far.
     met: (f64, f64),
-    /// The largest difference of the shares of both classes that were met.
+    /// The KS statistic so far: the largest difference between the scanned fractions of the two classes.
     apart: f64,
-    /// Weight of the positive rows within each of [`PERCENTS`].
+    /// The weight of the positive rows within each of the top [`PERCENTS`].
     found: [f64; PERCENTS.len()],
 }
 
@@ -26,7 +28,8 @@ impl Tops {
         Self { all: (positive, negative), ..Self::default() }
     }
 
-    /// Returns the state for a span that has these weights above it. A share that ends above the span finds nothing in it.
+    /// Returns the state for a span that has these weights above it. A cutoff that ends above the span gets no weight
+    /// from it.
     pub fn skip(self, positive: f64, negative: f64) -> Self {
         let reaches_span = |percent: u8| (self.all.0 + self.all.1) * f64::from(percent) / 100.0 >= positive + negative;
         let found = PERCENTS.map(|percent| if reaches_span(percent) { positive } else { 0.0 });
@@ -40,7 +43,7 @@ impl Tops {
         self.found.iter_mut().zip(lower.found).for_each(|(found, lower)| *found = found.max(lower));
     }
 
-    /// Takes in the rows of the next lower score. Where a share ends among them, they count in part.
+    /// Adds the rows with the next lower score. If a cutoff falls among these tied rows, they count proportionally.
     pub fn take(&mut self, positive: f64, negative: f64) {
         let (before, own) = (self.met.0 + self.met.1, positive + negative);
         if positive > 0.0 {
@@ -54,11 +57,11 @@ impl Tops {
     }
 
     pub fn ks(&self) -> Outcome {
-        if self.all.0 > 0.0 && self.all.1 > 0.0 { Ok(self.apart) } else { Err("the segment has one class only") }
+        if self.all.0 > 0.0 && self.all.1 > 0.0 { Ok(self.apart) } else { Err("the split contains only one class") }
     }
 
     pub fn gains<const PERCENT: u8>(&self) -> Outcome {
-        let at = PERCENTS.iter().position(|percent| *percent == PERCENT).ok_or("gains are not taken at this share")?;
+        let at = PERCENTS.iter().position(|percent| *percent == PERCENT).ok_or("gains are not computed at this percentage")?;
         ratio(self.found[at], self.all.0, "no row is positive")
     }
 

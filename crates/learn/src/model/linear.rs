@@ -1,4 +1,4 @@
-//! Linear models: one score a row, or one for each class.
+//! Fitted linear models, with one score per row or one per class.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,33 +11,35 @@ use crate::kernels::{Design, Level, Linear, margins};
 use crate::shard::{EncodedShard, Schema};
 use crate::trees::objective::Link;
 
-/// margin = intercept + Σ coefficient_j · t_j, where `t_j` is a slot's value as the schema has it:
-/// `(x − shift) · scale` for numbers, 0/1 for categories, the entry for sparse columns.
+/// A linear model: margin = intercept + Σ coefficient_j · t_j.
+///
+/// The feature value `t_j` is `(x − shift) · scale` for numeric columns, 0 or 1 for categories, and the stored entry
+/// for sparse columns.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LinearModel {
-    /// Identity link, or the logistic one.
+    /// The task, which selects the identity or the logistic link.
     pub task: Task,
-    /// Margin of the row whose slots are all 0.
+    /// The margin of a row whose features are all 0.
     pub intercept: f64,
-    /// One per slot of the schema, in its order.
+    /// One coefficient per feature index, in schema order.
     pub coefficients: Vec<f64>,
 }
 
-/// A margin as of [`LinearModel`] for each class; probabilities are e^margin, divided by their sum.
+/// A multinomial model with one [`LinearModel`] margin per class. The probabilities are the softmax of the margins.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SoftmaxModel {
     /// One per class of the schema.
     pub intercepts: Vec<f64>,
-    /// For each class one per slot of the schema.
+    /// For each class, one coefficient per feature index.
     pub coefficients: Vec<Vec<f64>>,
 }
 
-/// Linear functions of the stored columns, opened.
+/// Scores rows with linear functions of the stored columns.
 struct Opened {
     level: Level,
     schema: Schema,
     shift: Vec<f64>,
-    /// Intercept and a weight a slot, for each score.
+    /// The intercept and the weights of each score.
     functions: Vec<(f64, Vec<f64>)>,
     link: Link,
 }
@@ -53,7 +55,7 @@ impl Opened {
 
 impl Score for Opened {
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
-        let design = Design::new(&self.schema, shard, rows.clone()).unwrap_or_else(|e| panic!("encoded for another model: {e}"));
+        let design = Design::new(&self.schema, shard, rows.clone()).unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
         let offset = shard.offset.as_deref().map(|offset| &offset[rows.clone()]);
         let (outputs, mut own) = (self.functions.len(), vec![0.0; rows.len()]);
         let mut out = vec![0.0; if outputs == 1 { 0 } else { rows.len() * outputs }];
@@ -72,7 +74,7 @@ impl Score for Opened {
     }
 }
 
-/// Coefficients before shift and scale, and what the intercept becomes.
+/// Converts an intercept and coefficients to the original scale of the columns.
 fn raw(schema: &Schema, intercept: f64, coefficients: &[f64]) -> (f64, Vec<f64>) {
     let (shift, scale) = affine(schema);
     let raw: Vec<f64> = coefficients.iter().zip(&scale).map(|(c, s)| c * s).collect();
@@ -81,10 +83,10 @@ fn raw(schema: &Schema, intercept: f64, coefficients: &[f64]) -> (f64, Vec<f64>)
     (start, raw)
 }
 
-/// Coefficients of a sparse column that are shown: the largest ones. There may be millions.
+/// The maximum number of coefficients shown for a sparse column, which can have millions. The largest ones are shown.
 const MOST_SHOWN: usize = 4_096;
 
-/// Coefficients by the names of their slots.
+/// Returns the coefficients to display, by feature name.
 fn shown(schema: &Schema, raw: &[f64]) -> BTreeMap<String, f64> {
     let mut out = BTreeMap::new();
     let mut rest = raw;
@@ -106,7 +108,7 @@ fn fits(coefficients: &[f64], schema: &Schema) -> Result<(), LearnError> {
     if have == want {
         return Ok(());
     }
-    Err(LearnError::Data(format!("the model has {have} coefficients, its schema has {want} slots")))
+    Err(LearnError::Data(format!("the model has {have} coefficients, but its schema needs {want}")))
 }
 
 impl Kind for LinearModel {
@@ -116,7 +118,7 @@ impl Kind for LinearModel {
 
     fn check(&self, schema: &Schema) -> Result<(), LearnError> {
         if self.task == Task::Multiclass {
-            return Err(LearnError::Data("the model is damaged: a linear model has one score a row".into()));
+            return Err(LearnError::Data("the model is corrupt: a linear model with one score per row cannot be multiclass".into()));
         }
         fits(&self.coefficients, schema)
     }
@@ -140,7 +142,7 @@ impl Kind for SoftmaxModel {
     fn check(&self, schema: &Schema) -> Result<(), LearnError> {
         let (have, want) = ([self.intercepts.len(), self.coefficients.len()], schema.classes.len());
         if have != [want; 2] {
-            return Err(LearnError::Data(format!("the model has {} scores a row, its schema has {want} classes", have[0])));
+            return Err(LearnError::Data(format!("the model has {} scores per row, but its schema has {want} classes", have[0])));
         }
         self.coefficients.iter().try_for_each(|coefficients| fits(coefficients, schema))
     }
@@ -149,7 +151,7 @@ impl Kind for SoftmaxModel {
         Opened::new(level, schema, Link::Softmax, self.intercepts.iter().copied().zip(&self.coefficients))
     }
 
-    /// Names are `slot (class)` and `intercept (class)`.
+    /// The names have the form `feature (class)` and `intercept (class)`.
     fn raw_coefficients(&self, schema: &Schema) -> Option<(Option<f64>, BTreeMap<String, f64>)> {
         let mut all = BTreeMap::new();
         for (class, (intercept, coefficients)) in schema.classes.iter().zip(self.intercepts.iter().zip(&self.coefficients)) {

@@ -1,8 +1,8 @@
-//! The training of a network, in one of three modes.
+//! Neural network training, in one of three modes.
 //!
 //! * Synchronous: each step sums the gradients of one batch, whose blocks may lie in any shards.
 //! * Local SGD (`local_steps` above 1): in each step, a fixed number of replicas train independently on one shard each
-//!   (`replicas.rs`), and an outer optimizer combines them (`outer.rs`).
+//!   (`replicas.rs`), and an outer optimizer combines them (`outer_optimizer.rs`).
 //! * A single shard with all training rows runs a whole epoch per step, with the same result as synchronous training.
 
 use std::sync::OnceLock;
@@ -29,25 +29,25 @@ use crate::model::{Fitted, Model};
 use crate::shard::{EncodedShard, Schema, Segment};
 use crate::task::Task;
 
-/// Most parameters of a network: they and what is remembered of their gradients travel in one message.
+/// The maximum number of parameters. The parameters and the optimizer state must fit in one message.
 const MOST: usize = 4_000_000;
 
-/// A network to be fitted.
+/// The multilayer perceptron learner.
 #[derive(Debug, Clone)]
 pub struct Mlp {
-    /// What it predicts.
+    /// The prediction task.
     pub task: Task,
-    /// Outputs of each hidden layer.
+    /// The number of units in each hidden layer.
     pub hidden: Vec<u32>,
-    /// What stands behind them.
+    /// The activation function of the hidden layers.
     pub activation: Activation,
-    /// Numbers that a category becomes.
+    /// The embedding dimension of categorical features; `None` selects the default.
     pub embedding: Option<u32>,
-    /// Share of hidden outputs that a step leaves out.
+    /// The dropout rate of the hidden layers.
     pub dropout: f64,
-    /// How parameters move.
+    /// The optimizer's hyperparameters.
     pub optimizer: Optimizer,
-    /// Rows of a batch.
+    /// The batch size; `None` selects the default.
     pub batch: Option<u32>,
     /// The largest number of steps that a replica takes in a round; 1 means synchronous training.
     pub local_steps: u32,
@@ -55,58 +55,62 @@ pub struct Mlp {
     pub replicas: u32,
     /// Whether the job sets `replicas`, in which case it gets a warning if the value cannot be used.
     pub replicas_are_explicit: bool,
-    /// It ends when the validation loss has not fallen for so many epochs.
+    /// Training stops when the validation loss has not improved for this many epochs.
     pub early_stopping: Option<u32>,
-    /// Weights of the classes.
+    /// The class weights.
     pub class_weight: ClassWeight,
-    /// Of all that is drawn.
+    /// The random seed.
     pub seed: u64,
-    /// Instruction set.
+    /// The SIMD instruction set.
     pub level: Level,
-    /// Of the shards.
+    /// The schema of the shards.
     pub schema: Schema,
 }
 
-/// What the first look settles.
+/// The preprocessing and batching that the statistics pass determines. It is broadcast to the workers once.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Plan {
-    /// Of the numeric features.
+    /// The standardization of the numeric features.
     pub scales: Scales,
-    /// Centre and size of the target of a regression.
+    /// The mean and standard deviation of a regression target.
     pub target: [f64; 2],
-    /// Multiplies the weights of the classes' rows, or of all: on average a row weighs 1 then.
+    /// The weight multiplier of each class, or a single one for regression. They normalize the mean row weight to 1.
     pub factors: Vec<f64>,
-    /// Which rows come together.
+    /// The division of the rows into batches.
     pub order: Order,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Phase {
+    /// The weights are being trained.
     Learn,
-    /// The loss of the validation rows is measured.
+    /// The validation loss is being computed.
     Validate,
-    /// The loss of the training rows is, with the parameters that stay.
+    /// The training loss of the final weights is being computed.
     Measure,
 }
 
-/// Where a fit stands.
+/// The coordinator's training state.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct State {
     begun: Option<Begun>,
 }
 
+/// The training state after the statistics pass.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Begun {
     plan: Plan,
     phase: Phase,
     learner: Learner,
-    /// Epochs that are over, and steps in this one.
+    /// The number of completed epochs.
     epoch: u32,
+    /// The number of completed steps in the current epoch.
     step: u32,
-    /// Losses as rows were met, and their weight.
+    /// The running sums of weighted loss and of weight in the current epoch.
     met: [f64; 2],
-    /// Of the last epoch, of the training and the validation rows.
+    /// The training and validation loss of the last epoch.
     losses: [f64; 2],
+    /// Whether there are validation rows. It is assumed until the first validation pass finds none.
     validates: bool,
     best: Option<Best>,
     warnings: Vec<String>,
@@ -123,6 +127,7 @@ impl Begun {
     }
 }
 
+/// The epoch with the lowest validation loss, for early stopping.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Best {
     loss: f64,
@@ -131,11 +136,11 @@ struct Best {
 }
 
 fn other_schema() -> LearnError {
-    LearnError::Data("a step is of another schema than the shard".into())
+    LearnError::Data("the step input does not match the schema of the shard".into())
 }
 
 fn other_step() -> LearnError {
-    LearnError::Data("a step was answered by another one's partial".into())
+    LearnError::Data("partial result does not match the current step".into())
 }
 
 impl Mlp {
@@ -144,23 +149,23 @@ impl Mlp {
         Shape::new(&self.schema, &dimensions(&self.schema, self.embedding), &self.hidden, outputs, self.activation)
     }
 
-    /// Whether the network is not too large.
+    /// Checks that the network is not too large.
     ///
     /// # Errors
-    /// It has too many parameters.
+    /// Returns an error if it has too many parameters.
     pub fn check(&self) -> Result<(), LearnError> {
         let (shape, hidden) = (self.shape(), self.hidden.len());
         if shape.parameters <= MOST {
             return Ok(());
         }
-        let message = format!("the network has {} parameters, at most {MOST} are possible", shape.parameters);
+        let message = format!("the network has {} parameters, but the limit is {MOST}", shape.parameters);
         let (first, widest) = (&shape.layers[0], shape.embeddings.iter().map(|table| table.slots * table.dimensions).max());
         let hint = match widest {
             Some(widest) if widest > first.weights.len() => {
-                "set `embedding` lower, or keep fewer categories by a `category` step"
+                "decrease `embedding`, or limit the number of categories with a `category` step"
             }
-            _ if hidden > 0 => "make the hidden layers smaller, or the features fewer",
-            _ => "make the features fewer",
+            _ if hidden > 0 => "use smaller hidden layers or fewer features",
+            _ => "use fewer features",
         };
         Err(LearnError::param("hidden", message).hint(hint))
     }
@@ -170,7 +175,7 @@ impl Mlp {
         let design = Design::new(&self.schema, shard, range.clone())?;
         let of_many = self.task == Task::Multiclass;
         if of_many && shard.offset.is_some() {
-            let message = "an offset moves the scores of all classes alike: leave out `columns.offset`";
+            let message = "offsets are not supported for multiclass targets: leave out `columns.offset`";
             return Err(LearnError::Data(message.into()));
         }
         let there = |values: &'_ Option<crate::shard::Shared<f64>>| values.clone().filter(|values| values.len() == shard.rows);
@@ -194,6 +199,7 @@ impl Mlp {
         Ok(Partial::Survey(Box::new(survey), weights, odd, vec![(shard.index, range.len() as u32)]))
     }
 
+    /// Validates the dataset statistics, derives the training plan from them, and initializes the weights.
     fn begin(&self, survey: &Survey, weights: &[f64], odd: u64, shards: Vec<(u32, u32)>) -> Result<Begun, LearnError> {
         check(&self.schema, survey)?;
         let of_many = self.task == Task::Multiclass;
@@ -203,7 +209,7 @@ impl Mlp {
         if of_many {
             factors = softmax::factors(&self.schema, survey.rows, (weights, odd), &self.class_weight)?;
             let never = self.schema.classes.iter().zip(weights).filter(|(_, weight)| **weight == 0.0);
-            warnings.extend(never.map(|(name, _)| format!("class `{name}` has no training row: its probability is near 0")));
+            warnings.extend(never.map(|(name, _)| format!("class `{name}` has no training rows, so its predicted probability is near 0")));
         }
         let scaling = Scaling::new(&self.schema, survey, choices)?;
         let all = if of_many { weights.iter().zip(&factors).map(|(w, f)| w * f).sum() } else { scaling.weight };
@@ -222,7 +228,7 @@ impl Mlp {
         }
         let numbers = scales.centre.iter().chain(&scales.factor).chain(&target).chain(&factors);
         if numbers.copied().any(|x| !x.is_finite()) {
-            return Err(LearnError::Data("features, targets or weights overflow when they are summed: scale them down".into()));
+            return Err(LearnError::Data("the sum of the features, targets or weights overflows: scale them down".into()));
         }
         let learner = Learner::new(self.shape().drawn(self.seed), self.optimizer.method);
         let local_sgd = (self.local_steps > 1 && shards.len() > 1).then(|| {
@@ -304,6 +310,7 @@ impl Mlp {
         Partial::Round(met, ReplicaSum::new(&round.start, learner))
     }
 
+    /// Returns the sums of weighted loss and of weight over some rows, without dropout.
     fn measure(&self, weights: &[f32], rows: &Rows) -> [f64; 2] {
         let network = Network::new(self.level, &self.shape(), weights, false);
         let (mut trace, mut out) = (Trace::default(), [0.0; 2]);
@@ -362,6 +369,7 @@ impl Mlp {
         }
     }
 
+    /// Applies the total of a training, validation or final evaluation step.
     fn go_on(&self, begun: &mut Begun, total: Option<Partial>) -> Result<Progress, LearnError> {
         match (begun.phase, total) {
             (Phase::Learn, Some(Partial::Batch(met, sums))) => {
@@ -399,7 +407,7 @@ impl Mlp {
         }
     }
 
-    /// A loss of brought-down targets as that of the targets.
+    /// Converts a loss on standardized targets to the original scale of the target.
     fn of_target(&self, begun: &Begun, loss: f64) -> f64 {
         loss * begun.plan.target[1] * begun.plan.target[1]
     }
@@ -409,7 +417,7 @@ impl Mlp {
         (begun.met, begun.step, begun.epoch) = ([0.0; 2], 0, begun.epoch + 1);
         begun.batches = OnceLock::new();
         if !begun.losses[0].is_finite() || begun.learner.weights.iter().any(|weight| !weight.is_finite()) {
-            let message = format!("the loss is no number after {} epochs: set `learning_rate` lower", begun.epoch);
+            let message = format!("training diverged after {} epochs (the loss is not finite): decrease `learning_rate`", begun.epoch);
             return Err(LearnError::Data(message));
         }
         if begun.validates {
@@ -419,7 +427,7 @@ impl Mlp {
         Ok(self.next(begun))
     }
 
-    /// After an epoch: another one, or the end.
+    /// Decides after an epoch whether to train another one or to stop. Early stopping restores the best weights.
     fn next(&self, begun: &mut Begun) -> Progress {
         begun.phase = Phase::Learn;
         let mut over = begun.epoch >= self.optimizer.epochs;
@@ -535,7 +543,7 @@ impl Algorithm for Mlp {
         }
     }
 
-    /// After each epoch.
+    /// Reports metrics only at the end of an epoch.
     fn report(&self, state: &State) -> Vec<Report> {
         let Some(begun) = state.begun.as_ref().filter(|begun| begun.epoch > 0 && begun.step == 0) else { return Vec::new() };
         if begun.phase == Phase::Validate {
@@ -548,13 +556,13 @@ impl Algorithm for Mlp {
     }
 
     fn finish(&self, state: State) -> Result<Fitted, LearnError> {
-        let begun = state.begun.ok_or_else(|| LearnError::Data("the fit has not begun".into()))?;
+        let begun = state.begun.ok_or_else(|| LearnError::Data("training has not started".into()))?;
         if !begun.losses[0].is_finite() {
-            return Err(LearnError::Data("the loss is no number: set `learning_rate` lower".into()));
+            return Err(LearnError::Data("training diverged (the loss is not finite): decrease `learning_rate`".into()));
         }
         let mut warnings = begun.warnings;
         if self.early_stopping.is_some() && !begun.validates {
-            warnings.push("there are no validation rows: `early_stopping` had nothing to stop by".into());
+            warnings.push("`early_stopping` had no effect because there are no validation rows".into());
         }
         let model = NetworkModel {
             task: self.task,

@@ -1,4 +1,4 @@
-//! Rows as a network reads them: numbers brought to a like size, and the code of each category.
+//! Network inputs: standardized numeric features and category indices.
 
 use std::ops::Range;
 
@@ -8,33 +8,33 @@ use super::sparse::SparseInputs;
 use crate::kernels::Design;
 use crate::shard::{Column, EncodedShard, FeatureKind, Schema};
 
-/// What numeric features are less, and multiplied with then, as their columns are stored.
+/// The standardization of the numeric features, relative to their stored values.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Scales {
-    /// Subtracted first, one a numeric feature.
+    /// The value subtracted from each numeric feature.
     pub centre: Vec<f64>,
-    /// Multiplied then; 0 for a feature that says nothing.
+    /// The factor applied after centering; 0 for an uninformative feature.
     pub factor: Vec<f64>,
 }
 
-/// Rows one behind the other.
+/// The inputs of some rows, in row-major order.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Inputs {
-    /// How many.
+    /// The number of rows.
     pub rows: usize,
-    /// Numeric features of each.
+    /// The standardized numeric features.
     pub numbers: Vec<f32>,
-    /// Categories of each; what has no slot is above them all.
+    /// The category indices. An index beyond the last category means missing or unknown.
     pub codes: Vec<u32>,
     /// The entries of sparse features. There are no numbers or categories then.
     pub sparse: Option<SparseInputs>,
 }
 
 impl Inputs {
-    /// Some rows of a shard that follows the schema.
+    /// Reads some rows of a shard, which must match the schema.
     pub fn read(schema: &Schema, scales: &Scales, shard: &EncodedShard, rows: Range<usize>) -> Self {
         if schema.is_sparse() {
-            let design = Design::new(schema, shard, rows).unwrap_or_else(|e| panic!("encoded for another model: {e}"));
+            let design = Design::new(schema, shard, rows).unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
             return Self { rows: design.rows, sparse: Some(SparseInputs::read(&design, scales)), ..Self::default() };
         }
         let numeric = scales.centre.len();
@@ -70,7 +70,7 @@ impl Inputs {
         out
     }
 
-    /// The rows at some places, in their order.
+    /// Returns the rows with the given indices, in that order.
     pub fn pick(&self, places: &[u32]) -> Self {
         fn of<T: Copy>(all: &[T], width: usize, places: &[u32]) -> Vec<T> {
             let mut out = Vec::with_capacity(width * places.len());
@@ -90,7 +90,7 @@ impl Inputs {
         all.checked_div(self.rows).unwrap_or(0)
     }
 
-    /// Bytes on the heap.
+    /// Returns the size on the heap.
     pub fn bytes(&self) -> usize {
         4 * (self.numbers.len() + self.codes.len()) + self.sparse.as_ref().map_or(0, SparseInputs::bytes)
     }

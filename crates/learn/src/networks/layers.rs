@@ -1,20 +1,21 @@
-//! What stands between two products of matrices: biases, activations with their slopes, dropout.
+//! The elementwise parts of a layer: biases, activation functions and their derivatives, and dropout.
 
 use super::shape::Activation;
 use crate::math;
 use crate::philox::Stream;
 
-/// Puts the biases into every row.
+/// Initializes every output row with the biases.
 pub fn begin(out: &mut Vec<f32>, rows: usize, biases: &[f32]) {
     out.clear();
     (0..rows).for_each(|_| out.extend_from_slice(biases));
 }
 
-/// Applies an activation in place. What its slopes are made of is left in `kept`, where dropout does not reach.
+/// Applies an activation function in place. The values that backpropagation needs are stored in `saved`, where dropout
+/// does not change them.
 pub fn activate(activation: Activation, values: &mut [f32], kept: &mut Vec<f32>) {
     kept.clear();
     match activation {
-        // A missing value stays one.
+        // This form preserves NaN, which marks a missing value.
         Activation::Relu => values.iter_mut().for_each(|x| *x = if *x < 0.0 { 0.0 } else { *x }),
         Activation::Tanh => {
             values.iter_mut().for_each(|x| *x = math::tanh(f64::from(*x)) as f32);
@@ -30,7 +31,8 @@ pub fn activate(activation: Activation, values: &mut [f32], kept: &mut Vec<f32>)
     }
 }
 
-/// Multiplies gradients with the activation's slopes, from what went on and what [`activate`] kept.
+/// Multiplies gradients by the derivative of the activation, given the layer's outputs (`after`) and the values that
+/// [`activate`] saved.
 pub fn slopes(activation: Activation, gradients: &mut [f32], after: &[f32], kept: &[f32]) {
     match activation {
         Activation::Relu => gradients.iter_mut().zip(after).for_each(|(g, a)| *g = if *a > 0.0 { *g } else { 0.0 }),
@@ -44,27 +46,28 @@ pub fn slopes(activation: Activation, gradients: &mut [f32], after: &[f32], kept
     }
 }
 
-/// Which outputs of hidden layers are left out of a step, drawn for each row by its place.
+/// The dropout mask of the hidden layers. It is a pure function of the seed, the epoch, the layer and the row.
 #[derive(Debug, Clone, Copy)]
 pub struct Dropout {
-    /// Share that is left out; what stays weighs so much more.
+    /// The fraction of the outputs that are dropped. The others are scaled up to preserve the mean.
     pub share: f64,
-    /// Seed of the fit.
+    /// The random seed.
     pub seed: u64,
-    /// How often the row was met before.
+    /// The number of completed epochs.
     pub epoch: u32,
-    /// Its shard.
+    /// The index of the shard that holds the rows.
     pub shard: u32,
 }
 
 impl Dropout {
-    /// Multiplies the outputs of a layer, or their gradients: 0 for those that are left out. `places` of the rows in their shard.
+    /// Applies the mask to the outputs of a layer, or to their gradients. `row_indices` are the positions of the rows
+    /// in their shard.
     pub fn apply(&self, layer: usize, places: &[u32], values: &mut [f32]) {
         if self.share == 0.0 {
             return;
         }
         let stream = Stream::new(self.seed, "dropout", u64::from(self.epoch), layer as u64);
-        // A share of 2³² is no u32, and is refused where it is read.
+        // A rate of 1 would not fit in a u32, but parameter validation rejects it.
         let below = (self.share * 4_294_967_296.0) as u32;
         let kept = (1.0 / (1.0 - self.share)) as f32;
         let width = values.len() / places.len().max(1);

@@ -1,21 +1,23 @@
-//! What a network's outputs lose, row by row, and which way each should go.
+//! The loss functions of a network, and their gradients with respect to its outputs.
 
 use crate::math;
 use crate::task::Task;
 
-/// What a row should come out as.
+/// The training target of one row.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Aim {
-    /// The number, or the number of the class.
+    /// The standardized regression target, or the class index.
     pub target: f32,
-    /// What the row counts for.
+    /// The row weight.
     pub weight: f32,
-    /// Added to the output of two classes.
+    /// The offset that is added to the output in binary classification.
     pub offset: f32,
 }
 
-/// Σ weight · loss of rows of so many `outputs`, and Σ weight. The gradients by the outputs, times the weights, are left in `gradients`.
-/// Numbers lose (f − y)² / 2, two classes ln(1 + e^f) − y f, many ln Σ e^f_k − f_y.
+/// Returns Σ weight · loss and Σ weight, and stores the weighted gradients with respect to `outputs` in `gradients`.
+///
+/// The loss is (f − y)² / 2 for regression, ln(1 + e^f) − y f for binary classification, and ln Σ e^f_k − f_y for
+/// multiclass classification.
 pub fn loss(task: Task, outputs: &[f32], aims: &[Aim], gradients: &mut Vec<f32>) -> (f64, f64) {
     gradients.clear();
     let (mut sum, mut total) = (0.0, 0.0);

@@ -10,7 +10,7 @@ use crate::kernels::Survey;
 use crate::program::decode;
 use crate::shard::Segment;
 
-/// The broadcast of one step.
+/// The input of one step.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Message {
     /// The shards that take part, in ascending order; `None` means all of them. This field must stay first, so that it can
@@ -120,7 +120,7 @@ impl Merge for Partial {
                 sum.add(other);
             }
             (Partial::Measure(a), Partial::Measure(b)) => add(a, b),
-            _ => *self = Partial::Fault("partials of two different steps met".into()),
+            _ => *self = Partial::Fault("cannot merge partial results from different steps".into()),
         }
     }
 }

@@ -1,5 +1,8 @@
-//! Neural networks: dense layers over numbers and embedded categories, in f32 on [`crate::kernels::gemm`]. Rows stand in blocks, and
-//! every sum has one order, so that neither workers nor threads nor instruction sets change a bit.
+//! Neural networks: dense layers over numeric features and category embeddings, computed in f32 with
+//! [`crate::kernels::gemm`].
+//!
+//! Rows are processed in blocks, and every sum has a fixed order. Results are therefore bit-for-bit identical for any
+//! number of workers or threads and any SIMD instruction set.
 
 pub mod fit;
 pub mod inputs;

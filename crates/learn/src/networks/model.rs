@@ -1,4 +1,4 @@
-//! The model of a neural network.
+//! The fitted neural network model and its scorer.
 
 use std::ops::Range;
 
@@ -13,33 +13,33 @@ use crate::model::{Kind, Score, Task};
 use crate::shard::{EncodedShard, Schema};
 use crate::trees::objective::Link;
 
-/// A network with its numbers.
+/// A trained network.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NetworkModel {
-    /// What it predicts.
+    /// The prediction task.
     pub task: Task,
-    /// What stands behind hidden layers.
+    /// The activation function of the hidden layers.
     pub activation: Activation,
-    /// Numbers that a category becomes, for each feature of categories.
+    /// The embedding dimension of each categorical feature.
     pub embeddings: Vec<u32>,
-    /// Outputs of each hidden layer.
+    /// The number of units in each hidden layer.
     pub hidden: Vec<u32>,
-    /// Of the numeric features.
+    /// The standardization of the numeric features.
     pub scales: Scales,
-    /// Outputs times the second and plus the first are scores.
+    /// The mean and scale of the target: a score is `output * target[1] + target[0]`.
     pub target: [f64; 2],
-    /// Tables of the categories, then weights and biases of each layer; see [`Shape`].
+    /// The embedding tables, then the weights and biases of each layer; see [`NetworkLayout`].
     pub parameters: Vec<f32>,
 }
 
 impl NetworkModel {
-    /// Where each parameter stands.
+    /// Returns the layout of the parameters.
     pub fn shape(&self, schema: &Schema) -> Shape {
         let outputs = if self.task == Task::Multiclass { schema.classes.len() } else { 1 };
         Shape::new(schema, &self.embeddings, &self.hidden, outputs, self.activation)
     }
 
-    /// From score to prediction.
+    /// Returns the link function, which relates scores to predictions.
     pub fn link(&self) -> Link {
         match self.task {
             Task::Binary => Link::Logistic,
@@ -62,7 +62,7 @@ impl Score for Opened {
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         let (mut trace, mut out) = (Trace::default(), Vec::with_capacity(rows.len() * self.outputs));
         let [centre, size] = self.target;
-        // Sparse rows are small, and each read of them passes over all slots.
+        // Read sparse rows all at once: they are small, and each read passes over all feature indices.
         let sparse = self.schema.is_sparse().then(|| Inputs::read(&self.schema, &self.scales, shard, rows.clone()));
         for from in rows.clone().step_by(BLOCK) {
             let block = from..rows.end.min(from + BLOCK);
@@ -75,7 +75,7 @@ impl Score for Opened {
                 let offset = shard.offset.as_ref().map_or(0.0, |offset| offset[row]);
                 out.extend(scores.iter().map(|score| {
                     let score = f64::from(*score) * size + centre + offset;
-                    // Which of two NaNs goes on is the compiler's choice.
+                    // Canonicalize NaN, because the compiler decides which payload an operation propagates.
                     if score.is_nan() { f64::NAN } else { score }
                 }));
             }
@@ -94,14 +94,14 @@ impl Kind for NetworkModel {
     }
 
     fn check(&self, schema: &Schema) -> Result<(), LearnError> {
-        let damaged = |what: &str| Err(LearnError::Data(format!("the model is damaged: {what}")));
+        let damaged = |what: &str| Err(LearnError::Data(format!("the model is corrupt: {what}")));
         schema.check_unmixed("networks")?;
         let shape = self.shape(schema);
         if self.embeddings.len() != shape.embeddings.len() || self.scales.centre.len() != shape.numeric {
-            return damaged("its schema has other features");
+            return damaged("its features do not match its schema");
         }
         if self.scales.factor.len() != shape.numeric || self.parameters.len() != shape.parameters {
-            return damaged("the network does not have the numbers that its layers need");
+            return damaged("the number of parameters does not match its layers");
         }
         Ok(())
     }

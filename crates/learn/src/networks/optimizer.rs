@@ -1,85 +1,85 @@
-//! Steps of stochastic gradient descent: from the gradient of a batch to new parameters, number by number in f32.
+//! Stochastic gradient optimizers (SGD, Adam and AdamW) and learning rate schedules. Updates are elementwise, in f32.
 
 use serde::{Deserialize, Serialize};
 
 use super::shape::Shape;
 use crate::math;
 
-/// How parameters move.
+/// The update rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Method {
-    /// Against the gradient, with momentum.
+    /// Stochastic gradient descent with momentum.
     Sgd,
     /// D. Kingma, J. Ba, "Adam: a method for stochastic optimization" (2015); weight decay is part of the gradient.
     Adam,
-    /// The same with decay apart from the gradient: I. Loshchilov, F. Hutter, "Decoupled weight decay regularization" (2019).
+    /// Adam with decoupled weight decay: I. Loshchilov, F. Hutter, "Decoupled weight decay regularization" (2019).
     AdamW,
 }
 
-/// How the learning rate goes on.
+/// The learning rate schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Schedule {
-    /// As it is.
+    /// No decay.
     Constant,
-    /// Straight down to 0.
+    /// Linear decay to 0.
     Linear,
-    /// Down to 0 along half a wave.
+    /// Cosine annealing to 0.
     Cosine,
 }
 
-/// Everything that a step depends on but gradient and parameters.
+/// The hyperparameters of the optimizer.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Optimizer {
-    /// How parameters move.
+    /// The update rule.
     pub method: Method,
-    /// Length of a step.
+    /// The peak learning rate.
     pub learning_rate: f64,
-    /// Share of the last step that a step of [`Method::Sgd`] repeats.
+    /// The momentum factor of [`OptimizerKind::Sgd`].
     pub momentum: f64,
-    /// What draws weights towards 0; biases are free.
+    /// The weight decay, which does not apply to biases.
     pub weight_decay: f64,
-    /// How the rate goes on.
+    /// The learning rate schedule.
     pub schedule: Schedule,
-    /// Epochs in which it rises from 0.
+    /// The number of epochs over which the learning rate increases from 0.
     pub warmup: f64,
-    /// Epochs in all.
+    /// The total number of epochs.
     pub epochs: u32,
 }
 
-/// Parameters, and what is remembered of the steps that led to them.
+/// The parameters of a network together with the optimizer's state.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Learner {
     /// Parameters.
     pub weights: Vec<f32>,
-    /// Momentum, or running means of the gradients.
+    /// The momentum buffer of SGD, or Adam's first moment estimates.
     pub first: Vec<f32>,
-    /// Running means of their squares, where these are used.
+    /// Adam's second moment estimates; empty for SGD.
     pub second: Vec<f32>,
     /// Steps taken.
     pub steps: u64,
 }
 
-/// Decay of the running means of Adam, and what keeps it from dividing by 0.
+/// Adam's decay rates β1 and β2. `EPSILON` prevents division by zero.
 pub(super) const MEANS: [f64; 2] = [0.9, 0.999];
 const EPSILON: f32 = 1e-8;
 
 impl Learner {
-    /// One that has taken no step.
+    /// Creates the state before the first step.
     pub fn new(weights: Vec<f32>, method: Method) -> Self {
         let squares = if method == Method::Sgd { 0 } else { weights.len() };
         Self { first: vec![0.0; weights.len()], second: vec![0.0; squares], weights, steps: 0 }
     }
 
-    /// All its numbers, to be multiplied or added up.
+    /// Returns all weights and moments, for elementwise operations.
     pub fn numbers(&mut self) -> impl Iterator<Item = &mut f32> {
         self.weights.iter_mut().chain(&mut self.first).chain(&mut self.second)
     }
 }
 
 impl Optimizer {
-    /// The learning rate after so many epochs.
+    /// Returns the learning rate after a fractional number of epochs.
     fn rate(&self, epoch: f64) -> f64 {
         let share = (epoch / f64::from(self.epochs.max(1))).min(1.0);
         let down = match self.schedule {
@@ -91,7 +91,8 @@ impl Optimizer {
         self.learning_rate * down * up
     }
 
-    /// Takes a step against the mean gradient: `sums` over rows of so much weight, in the middle of a batch after so many epochs.
+    /// Takes one optimizer step. `sums` are the gradient sums of a batch, `weight` is its total row weight, and `epoch`
+    /// is the fractional epoch at its midpoint.
     pub fn step(&self, shape: &Shape, learner: &mut Learner, sums: &[f32], weight: f64, epoch: f64) {
         if weight <= 0.0 {
             return;
@@ -100,7 +101,7 @@ impl Optimizer {
         let (rate, share) = (self.rate(epoch), (1.0 / weight) as f32);
         let decay = self.weight_decay as f32;
         let mut next = 0;
-        // Biases lie between weights.
+        // Weights and biases alternate in the parameter vector, and only the weights decay.
         for biases in
             shape.layers.iter().map(|layer| layer.biases.clone()).chain(std::iter::once(shape.parameters..shape.parameters))
         {
@@ -136,7 +137,7 @@ impl Optimizer {
     }
 }
 
-/// x^n by squares.
+/// Computes x^n by repeated squaring.
 fn power(x: f64, mut n: u64) -> f64 {
     let (mut square, mut out) = (x, 1.0);
     while n > 0 {
@@ -157,7 +158,7 @@ mod tests {
 
     #[test]
     fn steps_are_those_of_the_papers() {
-        // No feature, one output: one bias. It goes down a slope of 2.
+        // With no features and one output, the only parameter is a bias. Its gradient is 2.
         let shape = Shape::new(&Schema::default(), &[], &[], 1, Activation::Relu);
         let optimizer = Optimizer {
             method: Method::Adam,
@@ -173,7 +174,7 @@ mod tests {
             (0..3).for_each(|_| optimizer.step(&shape, &mut learner, &[20.0], 10.0, 1.0));
             learner.weights[0]
         };
-        assert!((run(optimizer) - 0.7).abs() < 1e-6, "Adam's steps are as long as the rate where gradients do not change");
+        assert!((run(optimizer) - 0.7).abs() < 1e-6, "with a constant gradient, Adam's step equals the learning rate");
         let sgd = run(Optimizer { method: Method::Sgd, ..optimizer });
         assert!((sgd - (1.0 - 0.2 * (1.0 + 1.5 + 1.75))).abs() < 1e-6, "{sgd}");
         let rates =

@@ -32,11 +32,11 @@ fn shuffled<T>(stream: Stream, mut items: Vec<T>) -> Vec<T> {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Order {
     seed: u64,
-    /// Index and training rows of each shard that has some.
+    /// The index and number of training rows of each shard that has any.
     shards: Vec<(u32, u32)>,
-    /// Rows of a block.
+    /// The number of rows in a block.
     pub block: usize,
-    /// Blocks of a batch.
+    /// The number of blocks in a batch.
     blocks: usize,
 }
 
@@ -67,7 +67,7 @@ impl Order {
         Self { seed, shards, block: batch / blocks, blocks }
     }
 
-    /// Whether one shard holds all training rows.
+    /// Returns whether one shard holds all training rows.
     pub fn is_alone(&self) -> bool {
         self.shards.len() == 1
     }

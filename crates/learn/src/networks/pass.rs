@@ -1,4 +1,5 @@
-//! Through a network and back: outputs of a block of rows, and sums of the gradients of its parameters.
+//! Forward pass and backpropagation: computes the outputs of a block of rows, and the summed gradients of the
+//! parameters.
 
 use super::inputs::Inputs;
 use super::layers::{Dropout, activate, begin, slopes};
@@ -6,37 +7,37 @@ use super::shape::Shape;
 use crate::kernels::Level;
 use crate::kernels::gemm::{Matrix, Packed, gemm};
 
-/// Rows that go through at a time.
+/// The number of rows that are processed at a time.
 pub const BLOCK: usize = 256;
 
-/// A network whose parameters are laid out for products.
+/// A network whose weights are packed for matrix multiplication.
 pub struct Network {
     level: Level,
     shape: Shape,
     parameters: Vec<f32>,
     forward: Vec<Packed>,
-    /// Turned round, for the way back; absent where there is none.
+    /// The transposed weights, for backpropagation. It is empty for inference.
     back: Vec<Packed>,
 }
 
-/// What a block leaves on its way.
+/// The intermediate values of a forward pass, which backpropagation needs.
 #[derive(Debug, Default)]
 pub struct Trace {
-    /// What goes into each layer; last what comes out.
+    /// The input of each layer, followed by the network's output.
     values: Vec<Vec<f32>>,
-    /// What the slopes of the activations are made of.
+    /// The values from which the derivatives of the activations are computed.
     kept: Vec<Vec<f32>>,
 }
 
 impl Trace {
-    /// What comes out, row after row.
+    /// Returns the network's outputs in row-major order.
     pub fn outputs(&self) -> &[f32] {
         self.values.last().map_or(&[], Vec::as_slice)
     }
 }
 
 impl Network {
-    /// A network with these parameters; `learns`: whether it also goes back.
+    /// Packs the parameters of a network. If `is_training` is set, it also supports backpropagation.
     pub fn new(level: Level, shape: &Shape, parameters: &[f32], learns: bool) -> Self {
         let weights = |layer: &super::shape::Layer| Matrix::of_rows(&parameters[layer.weights.clone()], layer.outputs);
         // Sparse inputs read the weights of the first layer in place.
@@ -45,7 +46,7 @@ impl Network {
             false => Packed::new(level, weights(layer), layer.inputs, layer.outputs),
         };
         let forward = shape.layers.iter().enumerate().map(pack).collect();
-        // Nobody asks for the gradients of numbers that go in.
+        // The gradients of the first layer's inputs are needed only to train embeddings.
         let first = usize::from(shape.embeddings.is_empty());
         let turned = |(number, layer): (usize, &super::shape::Layer)| match number < first {
             true => Packed::new(level, Matrix::of_rows(&[], 0), 0, 0),
@@ -55,7 +56,7 @@ impl Network {
         Self { level, shape: shape.clone(), parameters: parameters.to_vec(), forward, back }
     }
 
-    /// Takes a block through all layers. `places` of its rows, for dropout.
+    /// Runs the forward pass on a block. `dropout` holds the mask and the positions of the rows in their shard.
     pub fn forward(&self, rows: &Inputs, dropout: Option<(&Dropout, &[u32])>, trace: &mut Trace) {
         let last = self.shape.layers.len() - 1;
         trace.values.resize_with(last + 2, Vec::new);
@@ -78,7 +79,8 @@ impl Network {
         }
     }
 
-    /// Numbers, and behind them those of each category.
+    /// Builds the input of the first layer: for each row, the numeric features followed by the embedding of each
+    /// category.
     fn embed(&self, rows: &Inputs, out: &mut Vec<f32>) {
         out.clear();
         let (numeric, tables) = (self.shape.numeric, &self.shape.embeddings);
@@ -98,8 +100,8 @@ impl Network {
         }
     }
 
-    /// Adds the gradients of all parameters to `sums`. `gradients`: of the outputs, each row's times its weight; of no use
-    /// afterwards.
+    /// Runs backpropagation and adds the gradients of all parameters to `sums`. `gradients` are those of the outputs,
+    /// multiplied by the row weights.
     pub fn backward(
         &self,
         rows: &Inputs,
@@ -156,7 +158,8 @@ mod tests {
     use crate::networks::Activation;
     use crate::shard::{Feature, FeatureKind, Schema};
 
-    /// Gradients against differences of the loss ½ Σ f², with dropout, embeddings and two hidden layers.
+    /// Compares the gradients with finite differences of the loss ½ Σ f², with dropout, embeddings and two hidden
+    /// layers.
     #[test]
     fn gradients_are_slopes_of_the_loss() {
         let number = |name: &str| Feature { name: name.into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
@@ -195,7 +198,7 @@ mod tests {
                 parameters[at] = own;
                 far += usize::from((found - f64::from(sums[at])).abs() > 2e-2 * (1.0 + found.abs()));
             }
-            // A step across the corner of relu has no one slope.
+            // A finite difference across the kink of ReLU does not match the derivative.
             let allowed = if activation == Activation::Relu { shape.parameters / 10 } else { 0 };
             assert!(far <= allowed, "{activation:?}: {far} of {}", shape.parameters);
         }

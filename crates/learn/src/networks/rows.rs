@@ -1,4 +1,4 @@
-//! Rows of a shard as a worker keeps them between the steps of a fit.
+//! The per-shard state that a worker caches between the steps of neural network training.
 
 use std::ops::Range;
 
@@ -10,29 +10,29 @@ use crate::kernels::Design;
 use crate::shard::{EncodedShard, Schema, Segment};
 use crate::task::Task;
 
-/// Rows of a segment.
+/// The preprocessed rows of one data split.
 #[derive(Debug, Default)]
 pub struct Rows {
-    /// What goes in.
+    /// The network inputs.
     pub inputs: Inputs,
-    /// What should come out.
+    /// The training targets.
     pub aims: Vec<Aim>,
 }
 
-/// What a worker keeps of a shard.
+/// The cached training and validation rows of a shard, and the current permutation of the training rows.
 #[derive(Debug, Default)]
 pub struct Local {
     segments: [Option<Rows>; 2],
-    /// The epoch whose order stands beside it.
+    /// The epoch that `order` belongs to.
     epoch: Option<u32>,
     order: Vec<u32>,
 }
 
 impl Rows {
-    /// Reads a segment.
+    /// Reads and preprocesses the rows of a data split.
     ///
     /// # Errors
-    /// The shard does not follow the schema.
+    /// Returns an error if the shard does not match the schema or has no target.
     pub fn read(task: Task, schema: &Schema, plan: &Plan, shard: &EncodedShard, segment: Segment) -> Result<Self, LearnError> {
         let range = shard.range(segment);
         Design::new(schema, shard, range.clone())?;
@@ -53,43 +53,43 @@ impl Rows {
         Ok(Self { inputs: Inputs::read(schema, &plan.scales, shard, range.clone()), aims: range.map(aim).collect() })
     }
 
-    /// Bytes on the heap.
+    /// Returns the size on the heap.
     pub fn bytes(&self) -> usize {
         self.inputs.bytes() + self.aims.len() * size_of::<Aim>()
     }
 }
 
 impl Local {
-    /// Rows of a segment, if they were read.
+    /// Returns the rows of a data split, if they are cached.
     pub fn rows(&self, segment: Segment) -> Option<&Rows> {
         self.segments.get(segment as usize)?.as_ref()
     }
 
-    /// Keeps the rows of a segment.
+    /// Caches the rows of a data split.
     pub fn keep(&mut self, segment: Segment, rows: Option<Rows>) {
         if let Some(place) = self.segments.get_mut(segment as usize) {
             *place = rows;
         }
     }
 
-    /// The training rows in the order of an epoch; `draw` is asked for one that is not there.
+    /// Switches to the row permutation of an epoch, calling `shuffle` unless it is already cached.
     pub fn bring_to(&mut self, epoch: u32, draw: impl FnOnce() -> Vec<u32>) {
         if self.epoch != Some(epoch) {
             (self.epoch, self.order) = (Some(epoch), draw());
         }
     }
 
-    /// The places of the rows of a block.
+    /// Returns the row indices of a block.
     pub fn block(&self, size: usize, number: u32) -> &[u32] {
         self.order.chunks(size).nth(number as usize).unwrap_or_default()
     }
 
-    /// Returns the places of the rows at some positions of the epoch's order.
+    /// Returns the row indices at some positions of the epoch's permutation.
     pub fn places(&self, positions: Range<usize>) -> &[u32] {
         self.order.get(positions).unwrap_or_default()
     }
 
-    /// Bytes on the heap.
+    /// Returns the size on the heap.
     pub fn bytes(&self) -> usize {
         4 * self.order.len() + self.segments.iter().flatten().map(Rows::bytes).sum::<usize>()
     }

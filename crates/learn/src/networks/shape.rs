@@ -1,4 +1,5 @@
-//! The shape of a network: where in its parameters each table and layer stands, and what they begin with.
+//! Network architecture: the layout of the embedding tables and layers in the flat parameter vector, and weight
+//! initialization.
 
 use std::ops::Range;
 
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::philox::Stream;
 use crate::shard::{FeatureKind, Schema};
 
-/// What stands behind each hidden layer.
+/// The activation function of the hidden layers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Activation {
@@ -21,56 +22,56 @@ pub enum Activation {
 }
 
 impl Activation {
-    /// √(2/π), and the weight of the cube, of [`Activation::Gelu`].
+    /// The constants of [`ActivationFunction::Gelu`]: √(2/π) and the coefficient of the cubic term.
     pub const GELU: [f64; 2] = [0.797_884_560_802_865_4, 0.044_715];
 }
 
-/// Most numbers that a category becomes where nobody says how many.
+/// The upper limit of the default embedding dimension.
 const MOST_DIMENSIONS: u32 = 50;
 
-/// A table of embeddings: a row of numbers for each category.
+/// An embedding table, with one vector per category.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Embedding {
-    /// Categories.
+    /// The number of categories.
     pub slots: usize,
-    /// Numbers of each.
+    /// The embedding dimension.
     pub dimensions: usize,
-    /// Where they begin among the parameters.
+    /// The position of the table in the parameter vector.
     pub at: usize,
 }
 
 /// A dense layer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Layer {
-    /// Numbers that go in.
+    /// The number of inputs.
     pub inputs: usize,
-    /// Numbers that come out.
+    /// The number of outputs.
     pub outputs: usize,
-    /// Weights among the parameters, input after input.
+    /// The range of the weights in the parameter vector. They are ordered by input.
     pub weights: Range<usize>,
-    /// What is added, one an output.
+    /// The range of the biases, one per output.
     pub biases: Range<usize>,
 }
 
-/// A network without its numbers.
+/// The architecture of a network, without parameter values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shape {
-    /// Numeric features, or the slots of sparse features.
+    /// The number of numeric features, or of feature indices if the features are sparse.
     pub numeric: usize,
     /// Whether the features are sparse.
     pub is_sparse: bool,
-    /// Tables of the others, in the order of the schema.
+    /// The embedding tables of the categorical features, in schema order.
     pub embeddings: Vec<Embedding>,
-    /// Hidden layers, and the one of the outputs.
+    /// The hidden layers, followed by the output layer.
     pub layers: Vec<Layer>,
-    /// What stands behind the hidden ones.
+    /// The activation function of the hidden layers.
     pub activation: Activation,
     /// Number of parameters.
     pub parameters: usize,
 }
 
-/// Numbers that a category becomes, for each feature of categories; where nobody says, half as many as there are categories, but no
-/// more than 50.
+/// Returns the embedding dimension of each categorical feature. Unless `configured` is set, it is half the number of
+/// categories, and at most 50.
 pub fn dimensions(schema: &Schema, said: Option<u32>) -> Vec<u32> {
     let of = |feature: &crate::shard::Feature| match &feature.kind {
         FeatureKind::Slots { names } => Some(said.unwrap_or((names.len().div_ceil(2) as u32).clamp(1, MOST_DIMENSIONS))),
@@ -80,7 +81,7 @@ pub fn dimensions(schema: &Schema, said: Option<u32>) -> Vec<u32> {
 }
 
 impl Shape {
-    /// The shape over the features of a schema, with so many numbers for the categories of each one that has some.
+    /// Creates the layout for a schema, given the embedding dimension of each categorical feature.
     pub fn new(schema: &Schema, dimensions: &[u32], hidden: &[u32], outputs: usize, activation: Activation) -> Self {
         let (mut numeric, mut at, mut embeddings) = (0, 0, Vec::new());
         let mut dimensions = dimensions.iter().map(|dimensions| *dimensions as usize);
@@ -105,18 +106,18 @@ impl Shape {
         Self { numeric, is_sparse: schema.is_sparse(), embeddings, layers, activation, parameters: at }
     }
 
-    /// Numbers that the first layer reads.
+    /// Returns the number of inputs of the first layer.
     pub fn inputs(&self) -> usize {
         self.layers[0].inputs
     }
 
-    /// Numbers that come out for each row.
+    /// Returns the number of outputs per row.
     pub fn outputs(&self) -> usize {
         self.layers[self.layers.len() - 1].outputs
     }
 
-    /// Parameters to begin with, drawn by a seed: uniform with the variance of K. He et al. (2015) before `relu` and `gelu`, of X. Glorot and
-    /// Y. Bengio (2010) elsewhere; biases are 0.
+    /// Returns random initial parameters. Weights are uniform, with the variance of K. He et al. (2015) for layers
+    /// followed by `relu` or `gelu`, and that of X. Glorot and Y. Bengio (2010) otherwise. Biases are 0.
     pub fn drawn(&self, seed: u64) -> Vec<f32> {
         let mut out = vec![0.0; self.parameters];
         let draw = |out: &mut [f32], number: u64, limit: f64| {
@@ -124,7 +125,7 @@ impl Shape {
             (0..).zip(out).for_each(|(i, x)| *x = ((2.0 * stream.uniform(i) - 1.0) * limit) as f32);
         };
         for (number, table) in (0..).zip(&self.embeddings) {
-            // Together a category's numbers weigh what a standardised number does.
+            // The expected squared norm of an embedding is 1, like that of a standardized numeric feature.
             let limit = (3.0 / table.dimensions as f64).sqrt();
             draw(&mut out[table.at..table.at + table.slots * table.dimensions], number, limit);
         }

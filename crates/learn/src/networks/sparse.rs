@@ -12,9 +12,9 @@ use crate::kernels::Design;
 /// Standardized sparse rows.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SparseInputs {
-    /// The standardized value of a zero in each slot.
+    /// The standardized value of a zero for each feature index.
     zeros: Arc<[f32]>,
-    /// The slot of each entry, and its standardized value minus that of a zero.
+    /// The feature index of each entry, and its standardized value minus that of a zero.
     entries: Vec<(u32, f32)>,
     /// The entries of each row.
     rows: Vec<Range<usize>>,
@@ -25,7 +25,7 @@ fn add_scaled(sums: &mut [f32], factor: f32, values: &[f32]) {
 }
 
 impl SparseInputs {
-    /// Standardizes the rows of a design.
+    /// Standardizes the rows of a design matrix.
     pub(super) fn read(design: &Design<'_>, scales: &Scales) -> Self {
         let zeros = scales.centre.iter().zip(&scales.factor).map(|(centre, factor)| (-centre * factor) as f32).collect();
         let (mut entries, mut rows) = (Vec::new(), Vec::with_capacity(design.rows));
@@ -54,7 +54,7 @@ impl SparseInputs {
         size_of_val(&*self.zeros) + size_of_val(self.entries.as_slice()) + size_of_val(self.rows.as_slice())
     }
 
-    /// Adds the product of the rows and the layer's weights, which have `outputs` values per slot, to `out`.
+    /// Adds the product of the rows and the layer's weights, which have `outputs` values per feature index, to `out`.
     pub(super) fn multiply(&self, weights: &[f32], outputs: usize, out: &mut [f32]) {
         let mut of_zeros = vec![0.0; outputs];
         for (zero, weights) in self.zeros.iter().zip(weights.chunks_exact(outputs)).filter(|(zero, _)| **zero != 0.0) {

@@ -1,4 +1,4 @@
-//! L-BFGS (Nocedal 1980) and, with l1 penalties, OWL-QN (Andrew and Gao 2007), by ask and tell.
+//! L-BFGS (Nocedal 1980) and, for L1 penalties, OWL-QN (Andrew and Gao 2007), with an ask-and-tell interface.
 
 use std::borrow::Cow;
 use std::mem::take;
@@ -9,20 +9,20 @@ use super::line_search::{LineSearch, Trial};
 use super::{Status, Stop, dot, l1_norm, norm, pseudo_gradient};
 use crate::linalg::{Cholesky, Symmetric};
 
-/// Pairs of steps and gradient changes that are kept.
+/// The history size: the number of stored pairs of steps and gradient changes.
 const MEMORY: usize = 10;
-/// Sufficient decrease of the backtracking search of OWL-QN.
+/// The sufficient decrease constant of OWL-QN's backtracking line search.
 const ARMIJO: f64 = 1e-4;
-/// Halvings before OWL-QN gives a direction up.
+/// The number of step halvings after which OWL-QN abandons a direction.
 const MAX_HALVINGS: u32 = 50;
-/// Differences of the objective below this share of it are rounding.
+/// Relative changes of the objective below this are treated as rounding error.
 const ROUNDING: f64 = 1e-14;
 
-/// The state of a minimization of f(x) + Σ l1_j · |x_j|, f smooth.
+/// Minimizes f(x) + Σ l1_j · |x_j| for a smooth function f.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Lbfgs {
     stop: Stop,
-    /// One per coordinate; empty: no l1 penalty, the smooth method.
+    /// The L1 penalty of each coordinate. If empty, plain L-BFGS is used.
     l1: Vec<f64>,
     /// Best point so far, its objective (l1 included) and the gradient of f there.
     point: Vec<f64>,
@@ -30,22 +30,22 @@ pub struct Lbfgs {
     gradient: Vec<f64>,
     /// Norm of the gradient of f at the start.
     reference: f64,
-    /// Point to evaluate and how it was reached.
+    /// The point to evaluate next, which lies along `direction`.
     trial: Vec<f64>,
     direction: Vec<f64>,
     search: Option<Search>,
     /// (s, y, 1 / s·y), oldest first.
     pairs: Vec<(Vec<f64>, Vec<f64>, f64)>,
-    /// The curvature that the pairs correct, if one is known: positive definite.
+    /// An optional positive definite Hessian, used as the initial approximation that the pairs update.
     curvature: Option<Symmetric>,
     iterations: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 enum Search {
-    /// Wolfe conditions along the direction.
+    /// A line search for the Wolfe conditions.
     Smooth(LineSearch),
-    /// Backtracking, projected on the orthant that these signs span.
+    /// A backtracking line search, projected onto the orthant that `signs` defines.
     Orthant { step: f64, halvings: u32, signs: Vec<f64> },
 }
 
@@ -69,8 +69,8 @@ impl Lbfgs {
         }
     }
 
-    /// Goes on from the best point with another function that is much like this one. The gradient at the start stays what tolerances are relative to,
-    /// and so does what was learnt of the curvature, unless that is known.
+    /// Restarts from the best point on a similar objective. The tolerance stays relative to the original gradient. The
+    /// history is kept, unless `curvature` provides a Hessian to replace it.
     #[must_use]
     pub fn onto(mut self, stop: Stop, curvature: Option<Symmetric>) -> Self {
         if curvature.is_some() {
@@ -82,43 +82,44 @@ impl Lbfgs {
         self
     }
 
-    /// The point to evaluate next.
+    /// Returns the point to evaluate next.
     pub fn ask(&self) -> &[f64] {
         &self.trial
     }
 
-    /// Best point so far.
+    /// Returns the best point so far.
     pub fn point(&self) -> &[f64] {
         &self.point
     }
 
-    /// Objective at the best point, l1 penalty included.
+    /// Returns the objective at the best point, including the L1 penalty.
     pub fn objective(&self) -> f64 {
         self.objective
     }
 
-    /// Whether all that is known of the best point is finite. Trial points need not be, an accepted one must.
+    /// Returns whether the objective and gradient at the best point are finite. Trial points need not be, but an
+    /// accepted point must.
     pub fn is_finite(&self) -> bool {
         self.objective.is_finite() && norm(&self.gradient).is_finite()
     }
 
-    /// Accepted steps.
+    /// Returns the number of accepted steps.
     pub fn iterations(&self) -> u32 {
         self.iterations
     }
 
-    /// Norm of the gradient at the start.
+    /// Returns the gradient norm at the start.
     pub fn reference(&self) -> f64 {
         self.reference
     }
 
-    /// Norm of the (sub)gradient at the best point, relative to the start.
+    /// Returns the (sub)gradient norm at the best point, relative to the start.
     pub fn relative_gradient(&self) -> f64 {
         let norm = norm(&self.slope_of(&self.point, &self.gradient));
         if norm == 0.0 { 0.0 } else { norm / self.reference }
     }
 
-    /// Takes in f and its gradient at the point asked for.
+    /// Receives the value and gradient of f at the point that `ask` returned.
     pub fn tell(&mut self, value: f64, gradient: &[f64]) -> Status {
         let objective = value + l1_norm(&self.trial, &self.l1);
         let Some(mut search) = self.search.take() else {
@@ -146,7 +147,8 @@ impl Lbfgs {
         };
         match trial {
             Trial::Accept => {
-                // The smooth search has moved `trial` to the next length only when it goes on.
+                // The smooth line search changes `trial` only when it continues, so `trial` is still the evaluated
+                // point.
                 self.remember(gradient);
                 self.accept(objective, gradient);
                 self.iterations += 1;
@@ -164,7 +166,7 @@ impl Lbfgs {
                 Status::Stalled
             }
             Trial::Fail => {
-                // The curvature may be stale: once more from steepest descent.
+                // The Hessian approximation may be stale, so retry with steepest descent.
                 (self.pairs, self.curvature) = (Vec::new(), None);
                 self.turn()
             }
@@ -175,7 +177,7 @@ impl Lbfgs {
         if self.l1.is_empty() { Cow::Borrowed(gradient) } else { Cow::Owned(pseudo_gradient(point, gradient, &self.l1)) }
     }
 
-    /// Backtracking's verdict on a trial of OWL-QN.
+    /// Decides whether OWL-QN's backtracking search accepts the trial point.
     fn judge(&self, objective: f64, gradient: &[f64], halvings: u32) -> Trial {
         let slope = self.slope_of(&self.point, &self.gradient);
         let moved: Vec<f64> = self.trial.iter().zip(&self.point).map(|(a, b)| a - b).collect();
@@ -201,6 +203,7 @@ impl Lbfgs {
         gradient.clone_into(&mut self.gradient);
     }
 
+    /// Adds the last step and its gradient change to the history, if they show positive curvature.
     fn remember(&mut self, gradient: &[f64]) {
         let moved = self.trial.iter().zip(&self.point).map(|(a, b)| a - b);
         let changed = gradient.iter().zip(&self.gradient).map(|(a, b)| a - b);
@@ -219,7 +222,7 @@ impl Lbfgs {
         }
     }
 
-    /// Chooses the next direction from the best point, or stops.
+    /// Chooses the next search direction from the best point, or stops.
     fn turn(&mut self) -> Status {
         let slope = self.slope_of(&self.point, &self.gradient);
         if norm(&slope) <= self.stop.tolerance * self.reference {
@@ -257,7 +260,8 @@ impl Lbfgs {
         Status::Continue
     }
 
-    /// Sign of each coordinate, or where it is going from 0; NaN where there is no penalty and so no orthant.
+    /// Returns the sign of each coordinate or, if it is 0, the sign of its descent direction. Unpenalized coordinates
+    /// are unconstrained and get NaN.
     fn orthant(&self, slope: &[f64]) -> Vec<f64> {
         let sign = |((&x, &g), &l): ((&f64, &f64), &f64)| {
             if l == 0.0 {
@@ -273,7 +277,7 @@ impl Lbfgs {
         self.point.iter().zip(slope).zip(&self.l1).map(sign).collect()
     }
 
-    /// −H · slope by the two-loop recursion, in the memory of `q`.
+    /// Computes −H · gradient with the two-loop recursion, reusing the allocation of `q`.
     fn two_loops(&self, mut q: Vec<f64>, slope: &[f64]) -> Vec<f64> {
         q.clear();
         q.extend(slope.iter().map(|g| -g));
@@ -301,14 +305,15 @@ impl Lbfgs {
     }
 }
 
-/// A point on a line, in the memory of `out`: new memory for a million coordinates costs more than computing them.
+/// Returns `point + step * direction`, reusing the allocation of `out`. For a million coordinates, allocating costs
+/// more than computing.
 fn along(mut out: Vec<f64>, point: &[f64], step: f64, direction: &[f64]) -> Vec<f64> {
     out.clear();
     out.extend(point.iter().zip(direction).map(|(x, d)| x + step * d));
     out
 }
 
-/// Sets to 0 what left its orthant; NaN as a sign means "free".
+/// Sets the coordinates that left their orthant to 0. A sign of NaN means unconstrained.
 fn project(mut x: Vec<f64>, signs: &[f64]) -> Vec<f64> {
     for (x, &s) in x.iter_mut().zip(signs) {
         if !s.is_nan() && *x * s <= 0.0 {
@@ -328,7 +333,7 @@ mod tests {
         for calls in 1.. {
             let (value, gradient) = f(state.ask());
             let status = state.tell(value, &gradient);
-            // Every state survives its own serialization.
+            // Check that every state survives a serialization round trip.
             let bytes = crate::program::encode(&state);
             state = crate::program::decode("state", &bytes).expect("round trip");
             if status != Status::Continue {
@@ -412,7 +417,7 @@ mod tests {
 
     #[test]
     fn trials_that_are_not_finite_are_stepped_back_from() {
-        // 100 (x + 1/x) has its minimum at 1; the first step goes below 0, where it is no number.
+        // 100 (x + 1/x) has its minimum at 1. The first step goes below 0, where the function returns NaN.
         let bowl = |x: &[f64]| match x[0] {
             x if x > 0.0 => (100.0 * (x + 1.0 / x), vec![100.0 - 100.0 / (x * x)]),
             _ => (f64::NAN, vec![f64::INFINITY]),

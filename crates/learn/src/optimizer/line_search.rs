@@ -1,20 +1,22 @@
-//! A line search on gradients: the approximate Wolfe conditions of Hager and Zhang (SIAM J. Optim. 16,
-//! 2005). They decide by slopes where values differ by rounding only. One trial per evaluation.
+//! Line search with the approximate Wolfe conditions of Hager and Zhang (SIAM J. Optim. 16, 2005).
+//!
+//! Where function values differ only by rounding error, these conditions use the directional derivative (the slope)
+//! instead. Each evaluation tests one step length.
 
 use serde::{Deserialize, Serialize};
 
-/// Sufficient decrease.
+/// The constant of the sufficient decrease condition.
 const DELTA: f64 = 0.1;
-/// Sufficient curvature.
+/// The constant of the curvature condition.
 const SIGMA: f64 = 0.9;
-/// Values may rise by this much relative to themselves before a point counts as uphill.
+/// The relative increase of the value that is still treated as rounding error.
 const ROUNDING: f64 = 1e-13;
-/// Growth of a step that is too short.
+/// The factor by which a step that is too short is extended.
 const GROWTH: f64 = 4.0;
 /// Trials before giving up.
 const MAX_TRIALS: u32 = 40;
 
-/// What a trial showed.
+/// The outcome of evaluating one step length.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Trial {
     /// Take this step.
@@ -32,20 +34,20 @@ pub(super) struct LineSearch {
     pub step: f64,
     value: f64,
     slope: f64,
-    /// Downhill end: length and slope.
+    /// The lower end of the bracket: its step length and slope.
     low: (f64, f64),
-    /// Uphill end: length, and slope where it is usable.
+    /// The upper end of the bracket: its step length, and its slope if that can be used for interpolation.
     high: Option<(f64, Option<f64>)>,
     trials: u32,
 }
 
 impl LineSearch {
-    /// From a point with this value and (negative) slope.
+    /// Starts a search from a point with this value and (negative) slope.
     pub fn new(value: f64, slope: f64, step: f64) -> Self {
         Self { step, value, slope, low: (0.0, slope), high: None, trials: 0 }
     }
 
-    /// Takes in value and slope at `step`.
+    /// Receives the value and the slope at `step`.
     pub fn tell(&mut self, value: f64, slope: f64) -> Trial {
         self.trials += 1;
         let finite = value.is_finite() && slope.is_finite();
@@ -56,7 +58,7 @@ impl LineSearch {
         if finite && flat && slope < 0.0 {
             self.low = (self.step, slope);
         } else {
-            // Uphill by slope: interpolate. Uphill by value alone, or not a number: halve.
+            // If the slope is non-negative, interpolate. If only the value rose, or a result is not finite, bisect.
             self.high = Some((self.step, (finite && slope >= 0.0).then_some(slope)));
         }
         self.step = self.next();
@@ -79,7 +81,7 @@ impl LineSearch {
             Some((high, Some(high_slope))) => {
                 let width = high - low;
                 let secant = low + width * (low_slope / (low_slope - high_slope));
-                // Every fourth trial halves, so that the bracket always shrinks.
+                // Every fourth trial bisects, so that the bracket always shrinks.
                 if self.trials % 4 == 3 { low + 0.5 * width } else { secant.clamp(low + 0.01 * width, high - 0.01 * width) }
             }
             Some((high, None)) => low + 0.5 * (high - low),

@@ -1,5 +1,7 @@
-//! Optimizers by ask and tell: `ask` is the point to evaluate, `tell` takes in its value. They own no
-//! loop and no data; their serialized state is the checkpoint.
+//! Convex optimizers with an ask-and-tell interface: `ask` returns the point to evaluate, and `tell` receives the
+//! result.
+//!
+//! An optimizer owns neither the loop nor the data, and its serialized state serves as the checkpoint.
 
 pub mod lbfgs;
 pub mod line_search;
@@ -11,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub use lbfgs::Lbfgs;
 pub use newton::Newton;
 
-/// What an optimizer decided.
+/// The status of an optimizer after an evaluation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
@@ -19,18 +21,18 @@ pub enum Status {
     Continue,
     /// The gradient is below the tolerance.
     Converged,
-    /// No step improves the objective at rounding.
+    /// No step improves the objective by more than rounding error.
     Stalled,
-    /// The limit of iterations is reached.
+    /// The iteration limit was reached.
     Exhausted,
 }
 
-/// When to stop.
+/// The stopping criteria.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Stop {
-    /// Accepted steps at most.
+    /// The maximum number of accepted steps.
     pub max_iterations: u32,
-    /// Norm of the (sub)gradient relative to that of the loss's gradient at the start.
+    /// The tolerance for the (sub)gradient norm, relative to the norm of the loss gradient at the start.
     pub tolerance: f64,
 }
 
@@ -46,7 +48,7 @@ pub(crate) fn norm(a: &[f64]) -> f64 {
     dot(a, a).sqrt()
 }
 
-/// Σ l1_j · |x_j|.
+/// Returns the L1 penalty, Σ l1_j · |x_j|.
 pub(crate) fn l1_norm(x: &[f64], l1: &[f64]) -> f64 {
     let mut sum = 0.0;
     for (x, l) in x.iter().zip(l1) {
@@ -55,7 +57,7 @@ pub(crate) fn l1_norm(x: &[f64], l1: &[f64]) -> f64 {
     sum
 }
 
-/// The subgradient of loss + Σ l1_j · |x_j| of least norm: 0 exactly at an optimum.
+/// Returns the minimum-norm subgradient of loss + Σ l1_j · |x_j|, which is 0 exactly at an optimum.
 pub(crate) fn pseudo_gradient(x: &[f64], gradient: &[f64], l1: &[f64]) -> Vec<f64> {
     let one = |((&x, &g), &l): ((&f64, &f64), &f64)| {
         if x > 0.0 {

@@ -1,6 +1,7 @@
-//! Newton's method by ask and tell, proximal where there are l1 penalties (Lee, Sun and Saunders 2014):
-//! each step minimizes the quadratic model exactly and halves back while the objective rises. For a
-//! quadratic objective the first step is the answer; ill-conditioned ones are refined on the data.
+//! Newton's method with an ask-and-tell interface, and proximal Newton for L1 penalties (Lee, Sun and Saunders 2014).
+//!
+//! Each step minimizes the quadratic model exactly, and is halved until the objective decreases. For a quadratic
+//! objective the first step is the solution. If it is ill-conditioned, iterative refinement on the data follows.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,23 +9,23 @@ use super::quadratic::{Quadratic, rank};
 use super::{Status, Stop, dot, l1_norm, norm, pseudo_gradient};
 use crate::linalg::Symmetric;
 
-/// Sufficient decrease.
+/// The constant of the sufficient decrease condition.
 const ARMIJO: f64 = 1e-4;
-/// Differences of the objective below this share of it are rounding.
+/// Relative changes of the objective below this are treated as rounding error.
 const ROUNDING: f64 = 1e-13;
 const MAX_HALVINGS: u32 = 40;
 /// A quadratic whose smallest relative pivot is above this needs no refinement.
 const WELL_CONDITIONED: f64 = 1e-5;
-/// Refinements of a quadratic at most.
+/// The maximum number of refinement steps for a quadratic objective.
 const MAX_REFINEMENTS: u32 = 6;
 
-/// The state of a minimization of f(x) + Σ l1_j · |x_j|, f smooth and convex.
+/// Minimizes f(x) + Σ l1_j · |x_j| for a smooth, convex function f.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Newton {
     stop: Stop,
     l1: Vec<f64>,
     l2: Vec<f64>,
-    /// Is f a quadratic? Then its Hessian is asked for once.
+    /// Whether f is quadratic, in which case its Hessian is requested only once.
     quadratic: bool,
     point: Vec<f64>,
     objective: f64,
@@ -32,8 +33,9 @@ pub struct Newton {
     hessian: Option<Symmetric>,
     reference: f64,
     trial: Vec<f64>,
-    /// Change of the objective that the model foresees for a whole step.
+    /// The change of the objective that the model predicts for a full step.
     expected: f64,
+    /// The fraction of the full step that is being tried.
     share: f64,
     halvings: u32,
     iterations: u32,
@@ -64,56 +66,58 @@ impl Newton {
         }
     }
 
-    /// The point to evaluate next.
+    /// Returns the point to evaluate next.
     pub fn ask(&self) -> &[f64] {
         &self.trial
     }
 
-    /// Whether the next `tell` needs a Hessian.
+    /// Returns whether the next `tell` needs a Hessian.
     pub fn wants_hessian(&self) -> bool {
         !self.quadratic || self.hessian.is_none()
     }
 
-    /// Best point so far.
+    /// Returns the best point so far.
     pub fn point(&self) -> &[f64] {
         &self.point
     }
 
-    /// Objective at the best point, l1 penalty included.
+    /// Returns the objective at the best point, including the L1 penalty.
     pub fn objective(&self) -> f64 {
         self.objective
     }
 
-    /// Whether all that is known of the best point is finite. Trial points need not be, an accepted one must.
+    /// Returns whether the objective, gradient and Hessian at the best point are finite. Trial points need not be, but
+    /// an accepted point must.
     pub fn is_finite(&self) -> bool {
         let matrix = self.hessian.as_ref().is_none_or(Symmetric::is_finite);
         matrix && self.objective.is_finite() && norm(&self.gradient).is_finite()
     }
 
-    /// Accepted steps.
+    /// Returns the number of accepted steps.
     pub fn iterations(&self) -> u32 {
         self.iterations
     }
 
-    /// Coordinates that stay where they started, since earlier ones say the same.
+    /// Returns which coordinates are linearly dependent on earlier ones. They keep their initial values.
     pub fn dependent(&self) -> &[bool] {
         &self.dependent
     }
 
-    /// Goes on where another optimizer stood: after so many iterations, its convergence relative to the gradient where that began.
+    /// Continues from another optimizer, taking over its iteration count and the initial gradient norm that the
+    /// tolerance refers to.
     #[must_use]
     pub fn after(mut self, iterations: u32, reference: f64) -> Self {
         (self.iterations, self.reference) = (iterations, reference);
         self
     }
 
-    /// Norm of the (sub)gradient at the best point relative to the start.
+    /// Returns the (sub)gradient norm at the best point, relative to the start.
     pub fn relative_gradient(&self) -> f64 {
         let norm = self.slope_norm(&self.point, &self.gradient);
         if norm == 0.0 { 0.0 } else { norm / self.reference }
     }
 
-    /// Takes in f, its gradient and, where asked for, its Hessian at the point asked for.
+    /// Receives the value, the gradient and, if requested, the Hessian of f at the point that `ask` returned.
     pub fn tell(&mut self, value: f64, gradient: &[f64], hessian: Option<Symmetric>) -> Status {
         let objective = value + l1_norm(&self.trial, &self.l1);
         let first = self.gradient.is_empty() && self.objective.is_infinite();
@@ -171,7 +175,7 @@ impl Newton {
         if self.trial == self.point { Status::Stalled } else { Status::Continue }
     }
 
-    /// Minimizes the model at the best point, or stops.
+    /// Computes the next step by minimizing the quadratic model at the best point, or stops.
     fn turn(&mut self) -> Status {
         let slope = self.slope_norm(&self.point, &self.gradient);
         if slope <= self.stop.tolerance * self.reference {
@@ -194,6 +198,7 @@ impl Newton {
             return Status::Stalled;
         }
         (self.share, self.halvings, self.trial) = (1.0, 0, next);
+        // A well-conditioned quadratic is solved by this step, so no further evaluation is needed.
         if self.quadratic && self.smallest_pivot > WELL_CONDITIONED {
             self.point.clone_from(&self.trial);
             self.objective += self.expected + 0.5 * bend;
@@ -211,7 +216,7 @@ mod tests {
 
     const STOP: Stop = Stop { max_iterations: 100, tolerance: 1e-10 };
 
-    /// Σ cosh-like bowls: ½ k (x − c)² + (x − c)⁴.
+    /// A sum of convex quartic functions, ½ k (x − c)² + (x − c)⁴.
     fn steep(x: &[f64]) -> (f64, Vec<f64>, Symmetric) {
         let (c, k) = ([3.0, -2.0], [1.0, 10.0]);
         let d = [x[0] - c[0], x[1] - c[1]];
@@ -259,7 +264,7 @@ mod tests {
 
     #[test]
     fn trials_that_are_not_finite_are_stepped_back_from() {
-        // 100 (x + 1/x) has its minimum at 1; the first step goes below 0, where it is no number.
+        // 100 (x + 1/x) has its minimum at 1. The first step goes below 0, where the function returns NaN.
         let bowl = |x: &[f64]| match x[0] {
             x if x > 0.0 => {
                 let curvature = Symmetric::new(1, vec![200.0 / (x * x * x)]);

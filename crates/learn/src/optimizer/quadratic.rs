@@ -1,16 +1,19 @@
-//! The minimum of a convex quadratic with l1 penalties, exactly: coordinate descent finds the support,
-//! a Cholesky solve on it the values. Collinear columns only slow the first half down.
+//! Exact minimization of a convex quadratic with L1 penalties (the lasso subproblem of proximal Newton).
+//!
+//! Coordinate descent finds the support, and a Cholesky solve on the support gives the values. Collinear columns slow
+//! down only the coordinate descent.
 
 use super::{dot, l1_norm, norm, pseudo_gradient};
 use crate::linalg::{Cholesky, Symmetric};
 
-/// What earlier columns leave of a column that depends on them, without and with an l2 penalty.
+/// The relative pivot below which a column counts as linearly dependent. The next constant applies to columns with an
+/// L2 penalty.
 const RANK: f64 = 1e-11;
 const RANK_PENALISED: f64 = 1e-15;
 /// Sweeps over the coordinates between two exact solves.
 const SWEEPS: usize = 8;
 const MAX_ROUNDS: usize = 400;
-/// Subgradient relative to the gradient at the start that counts as zero.
+/// The subgradient norm, relative to the initial gradient, that counts as zero.
 const ZERO: f64 = 1e-14;
 
 /// q(z) = gradient·(z − x) + ½ (z − x)' H (z − x) + Σ l1_j |z_j|.
@@ -20,7 +23,7 @@ pub struct Quadratic<'a> {
     pub hessian: &'a Symmetric,
     /// Gradient of the smooth part at `x`.
     pub gradient: &'a [f64],
-    /// Where the model is taken.
+    /// The point around which the model is expanded.
     pub x: &'a [f64],
     /// l1 penalties.
     pub l1: &'a [f64],
@@ -30,7 +33,7 @@ pub struct Quadratic<'a> {
     pub fixed: &'a [bool],
 }
 
-/// Columns that depend on earlier ones, and the smallest relative pivot of the rest.
+/// Returns which columns are linearly dependent on earlier ones, and the smallest relative pivot of the others.
 pub fn rank(hessian: &Symmetric, l2: &[f64]) -> (Vec<bool>, f64) {
     let factor = Cholesky::new(hessian.clone(), |j| tolerance(l2[j]));
     (factor.dependent, factor.smallest_pivot)
@@ -41,7 +44,7 @@ fn tolerance(l2: f64) -> f64 {
 }
 
 impl Quadratic<'_> {
-    /// The minimizer.
+    /// Returns the minimizer.
     pub fn minimize(&self) -> Vec<f64> {
         if self.l1.iter().all(|&l| l == 0.0) {
             let free: Vec<usize> = (0..self.x.len()).filter(|&j| !self.fixed[j]).collect();
@@ -52,7 +55,8 @@ impl Quadratic<'_> {
         self.minimize_l1()
     }
 
-    /// Adds `−H⁻¹ slope` of the coordinates `on`; returns the step per coordinate of `on`.
+    /// Adds `fraction` of the Newton step `−H⁻¹ gradient` to the `active` coordinates of `z`. Returns the full step of
+    /// those coordinates.
     fn solve_on(&self, on: &[usize], slope: &[f64], z: &mut [f64], share: f64) -> Vec<f64> {
         let factor = Cholesky::new(self.hessian.select(on), |a| tolerance(self.l2[on[a]]));
         let right: Vec<f64> = on.iter().map(|&j| -slope[j]).collect();
@@ -63,7 +67,7 @@ impl Quadratic<'_> {
         step
     }
 
-    /// Gradient of the smooth part at z.
+    /// Returns the gradient of the smooth part at z.
     fn slope(&self, z: &[f64]) -> Vec<f64> {
         let moved: Vec<f64> = z.iter().zip(self.x).map(|(a, b)| a - b).collect();
         self.gradient.iter().zip(self.hessian.times(&moved)).map(|(g, h)| g + h).collect()
@@ -98,7 +102,7 @@ impl Quadratic<'_> {
         z
     }
 
-    /// One pass of coordinate descent; keeps `slope` up to date.
+    /// Runs one pass of coordinate descent, keeping `gradient` up to date.
     fn sweep(&self, z: &mut [f64], slope: &mut [f64]) {
         for j in 0..z.len() {
             let curvature = self.hessian.at(j, j);
@@ -118,7 +122,7 @@ impl Quadratic<'_> {
         }
     }
 
-    /// Solves on the support with its signs held, as far as the first sign change.
+    /// Solves exactly on the support with the signs fixed, and stops at the first sign change.
     fn polish(&self, z: &[f64], slope: &[f64]) -> Vec<f64> {
         let on: Vec<usize> = (0..z.len()).filter(|&j| !self.fixed[j] && (self.l1[j] == 0.0 || z[j] != 0.0)).collect();
         let signed: Vec<f64> =

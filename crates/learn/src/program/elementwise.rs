@@ -1,7 +1,8 @@
 //! Reduce-scatter for partials that are mostly long vectors of floats, such as gradients.
 //!
-//! An owner adds up one range of every vector along the fixed tree. Addition is per element, so the concatenated ranges have the
-//! same bits as the whole vectors would. The coordinator receives each vector once, whatever the number of workers.
+//! An owner adds up one range of every vector along the fixed reduction tree. Addition is per element, so the
+//! concatenated ranges are bit-for-bit identical to the sums of the whole vectors. The coordinator receives each vector
+//! once, whatever the number of workers.
 
 use super::reduce_scatter::{ExchangeOffer, ExchangePlan, ReduceScatter, repeat_task, slice_evenly};
 use crate::algorithm::{Algorithm, LearnError, Progress};

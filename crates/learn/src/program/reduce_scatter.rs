@@ -1,14 +1,14 @@
 //! Reduce-scatter: a step whose partials are merged by the workers instead of the coordinator.
 //!
-//! Each worker splits its partial into partitions. Every partition has an owner, a worker that fetches this partition from all
-//! others, merges the pieces in the usual order, and reduces the total to a result. Only the results reach the coordinator.
+//! Each worker splits its partial into partitions. Every partition has an owner, a worker that fetches this partition
+//! from all others, merges the pieces in the usual order, and reduces the total to a result. Only the results reach the
+//! coordinator.
 //!
-//! ```text
-//! coordinator: plan ─▶ workers: partial, split ─▶ owners: merge, reduce ─▶ coordinator: gather
-//! ```
+//! The coordinator calls `plan`, the workers call `partial` and `split`, the owners call `merge` and `reduce`, and the
+//! coordinator finally calls `gather`.
 //!
-//! An algorithm implements [`ReduceScatter`] and returns itself from [`Algorithm::exchanger`]. The number of partitions depends
-//! on the cluster, so it must never change a bit of the result.
+//! An algorithm implements [`ReduceScatter`] and returns itself from [`DistributedAlgorithm::as_reduce_scatter`]. The
+//! number of partitions depends on the cluster, so it must never change a bit of the result.
 
 use std::any::Any;
 
@@ -18,7 +18,7 @@ use crate::algorithm::{Algorithm, LearnError, Progress, Wire};
 /// The cluster that is available for the next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExchangeOffer {
-    /// The most partitions. With 0, the coordinator must merge the partials.
+    /// The maximum number of partitions. With 0, the coordinator must merge the partials.
     pub workers: u32,
     /// The size of all partials together below which the coordinator should merge them.
     pub min_bytes: u64,
@@ -75,7 +75,7 @@ pub trait ReduceScatter: Algorithm {
     type Reduced: Wire;
 
     /// Plans the next step, or returns `None` if the coordinator merges its partials. It is called before every
-    /// [`Algorithm::message`], and may change only parts of the state that are not checkpointed.
+    /// [`DistributedAlgorithm::step_input`], and may change only parts of the state that are not checkpointed.
     fn plan(&self, state: &mut Self::State, offer: ExchangeOffer) -> Option<ExchangePlan<Self::Routing, Self::Request>>;
     /// Splits a partial into one piece per partition. Merging pieces must equal splitting the merged partial.
     fn split(&self, routing: &Self::Routing, partial: Self::Partial) -> Vec<Option<Self::Partial>>;
@@ -91,7 +91,8 @@ pub trait ReduceScatter: Algorithm {
     fn measure_cache(&self, _cache: &Self::OwnerCache) -> usize {
         0
     }
-    /// Updates the state from the results of all partitions, in place of [`Algorithm::update`]. Idle partitions are `None`.
+    /// Updates the state from the results of all partitions, in place of [`DistributedAlgorithm::update`]. Idle
+    /// partitions are `None`.
     fn gather(&self, state: &mut Self::State, results: Vec<Option<Self::Reduced>>) -> Result<Progress, LearnError>;
 }
 

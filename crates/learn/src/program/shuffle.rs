@@ -16,7 +16,7 @@ impl ShuffleCapacity {
         self.bytes_per_worker / BYTES_PER_ROW
     }
 
-    /// Returns the most rows of one step, or `coordinator_rows` if there are no workers to shuffle them.
+    /// Returns the maximum number of rows in one step, or `coordinator_rows` if there are no workers to shuffle them.
     pub(crate) fn rows_per_step(&self, coordinator_rows: u64) -> u64 {
         if self.workers == 0 { coordinator_rows } else { self.rows_per_worker().saturating_mul(u64::from(self.workers)) }
     }

@@ -1,5 +1,8 @@
-//! `together`: several statistics of the same shards in one pass, each over its own columns. It takes as many steps as the one
-//! that needs most; those that are done sit out. The results are those of each alone, as a list.
+//! Shared scan: runs several programs in the same passes over the shards, each on its own columns. It is registered as
+//! `together`.
+//!
+//! It takes as many steps as the longest program needs, and finished programs are skipped. The result is a list of the
+//! results that the programs would give on their own.
 
 use std::any::Any;
 use std::ops::Range;
@@ -12,10 +15,11 @@ use crate::algorithm::{Exchange, LearnError, Progress, Report};
 use crate::kernels::Level;
 use crate::shard::{EncodedShard, Schema};
 
-/// Name in the registry.
+/// The program's name in the registry.
 pub const NAME: &str = "together";
 
-/// Parameters of programs with their own parameters, and how many columns of the shards each of them reads, one behind the other.
+/// Builds the parameters of a shared scan from the name, parameters and column count of each program. The programs read
+/// consecutive ranges of columns.
 pub fn params<'a>(parts: impl Iterator<Item = ((&'a str, Value), usize)>) -> Value {
     let part = |((name, params), columns)| json!({"name": name, "params": params, "columns": columns});
     json!({"parts": parts.map(part).collect::<Vec<Value>>()})
@@ -32,30 +36,30 @@ struct Params {
 struct PartParams {
     name: String,
     params: Value,
-    /// Absent: all.
+    /// The number of columns that the program reads; `None` means all.
     columns: Option<usize>,
 }
 
 struct Part {
     program: Box<dyn Program>,
     columns: Range<usize>,
-    /// Statistics have none.
+    /// Always empty, because a shared scan does not support broadcast variables.
     chapters: Chapters,
 }
 
 struct Together(Vec<Part>);
 
-/// Builds the programs over their columns.
+/// Builds a shared scan.
 ///
 /// # Errors
-/// A program is unknown, its parameters are wrong, or the columns are not those of the schema.
+/// Returns an error if a program is unknown, its parameters are invalid, or the column counts exceed the schema.
 pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
     let Params { parts } = crate::statistics::params(spec)?;
     let (mut all, mut start) = (Vec::new(), 0);
     for part in parts {
         let columns = part.columns.map_or(0..spec.schema.features.len(), |columns| start..start + columns);
         let features = spec.schema.features.get(columns.clone());
-        let features = features.ok_or_else(|| LearnError::param(NAME, "the parts have more columns than the shards"))?;
+        let features = features.ok_or_else(|| LearnError::param(NAME, "the programs need more columns than the shards have"))?;
         let schema = Schema { features: features.to_vec(), classes: spec.schema.classes.clone() };
         let program = ProgramSpec { name: part.name, params: part.params, schema }.build_at(level)?;
         start = columns.end;
@@ -64,9 +68,9 @@ pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, Learn
     Ok(Box::new(Together(all)))
 }
 
-/// The state of each, and whether it is final.
+/// The state of each program, and whether it has finished.
 type States = Vec<(State, bool)>;
-/// What each contributes; `None` where it has nothing to say.
+/// The partial of each program, if it has one.
 type Partials = Vec<Option<Partial>>;
 
 fn joined(partials: Partials) -> Partial {
@@ -104,7 +108,7 @@ impl Program for Together {
     }
 
     fn exchange(&self) -> Exchange {
-        // What adds up in any order also adds up along the tree.
+        // Partials that can be merged in any order can also be merged along the tree.
         let sums = self.0.iter().all(|part| part.program.exchange() == Exchange::Sum);
         if sums { Exchange::Sum } else { Exchange::Tree }
     }
@@ -127,7 +131,7 @@ impl Program for Together {
     }
 
     fn append(&self, _: &mut Chapters, _: &[u8]) -> Result<(), LearnError> {
-        Err(foreign("chapter"))
+        Err(foreign("broadcast variable"))
     }
 
     fn open<'a>(&'a self, _: &'a Chapters, _: usize, message: &[u8]) -> Result<Box<dyn Step + 'a>, LearnError> {
@@ -180,11 +184,11 @@ impl Program for Together {
     }
 }
 
-/// A step of those that are not done.
+/// One step of the programs that have not finished.
 struct TogetherStep<'a>(Vec<Option<(&'a Part, Box<dyn Step + 'a>)>>);
 
 impl TogetherStep<'_> {
-    /// Calls `with` for each with its own columns and its own local.
+    /// Calls `with` for each active program, with that program's columns and shard state.
     fn each<T>(
         &self,
         shard: &EncodedShard,

@@ -1,22 +1,24 @@
-//! Sums as bytes: little-endian and canonical, so that equal sums are equal bytes.
+//! Serialization of exact sums. The format is little-endian and canonical, so equal sums have equal bytes.
 //!
-//! A count is a LEB128 varint. A sum is a varint of 4 · (bytes of its magnitude) + 2 · (is negative) + (has terms that
-//! are not finite); then, unless it is zero, the place of its lowest byte (two bytes, counted from the lowest bit that
-//! such sums can have, rounded down to whole bytes) and the magnitude, which neither begins nor ends with a zero byte;
-//! then, if it has them, the counts of NaN, +∞ and −∞.
+//! A count is a LEB128 varint. A sum consists of:
+//!
+//! * A varint header: 4 · (length of the magnitude in bytes) + 2 · (is negative) + (has non-finite terms).
+//! * Unless the sum is zero, the position of its lowest byte, then the magnitude. The position takes two bytes and is
+//!   relative to the byte that holds the lowest possible bit. The magnitude has no leading or trailing zero bytes.
+//! * If there are non-finite terms, the counts of NaN, +∞ and −∞.
 
 use super::exact::Exact;
 use super::number::Number;
 
-/// Bytes that are no state of an aggregate.
+/// The error for bytes that are not a valid serialized aggregate state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a partial aggregate over floats is damaged at byte {at} of {length}: run the query again")]
+#[error("corrupt floating-point aggregate state at byte {at} of {length}; run the query again")]
 pub struct StateError {
     at: usize,
     length: usize,
 }
 
-/// Appends a count.
+/// Appends a count as a LEB128 varint.
 pub(super) fn write_count(to: &mut Vec<u8>, mut n: u64) {
     while n >= 0x80 {
         to.push(n as u8 | 0x80);
@@ -25,7 +27,7 @@ pub(super) fn write_count(to: &mut Vec<u8>, mut n: u64) {
     to.push(n as u8);
 }
 
-/// What is left of some bytes.
+/// A cursor over a serialized aggregate state.
 pub(super) struct Reader<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -42,7 +44,7 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// A count.
+    /// Reads a LEB128 varint.
     pub fn count(&mut self) -> Result<u64, StateError> {
         let mut n = 0;
         for shift in (0..64).step_by(7) {
@@ -55,7 +57,7 @@ impl<'a> Reader<'a> {
         Err(self.damaged())
     }
 
-    /// All has been read.
+    /// Returns an error unless all bytes have been read.
     pub fn end(&self) -> Result<(), StateError> {
         if self.at == self.bytes.len() { Ok(()) } else { Err(self.damaged()) }
     }
@@ -66,9 +68,9 @@ impl<'a> Reader<'a> {
 }
 
 impl<const N: usize> Exact<N> {
-    /// [`Self::LOWEST`] in whole bytes, downwards.
+    /// The lowest possible exponent, in bytes, rounded down.
     const LOWEST_BYTE: i32 = Self::LOWEST.div_euclid(8);
-    /// Bytes that a sum can have, with those of 2^64 terms.
+    /// The maximum length in bytes of a sum of up to 2^64 terms.
     const MOST_BYTES: usize = 34 * 8 * (N / 2);
 
     /// Appends the canonical bytes.
@@ -86,7 +88,7 @@ impl<const N: usize> Exact<N> {
         }
     }
 
-    /// Adds a sum that was written; returns the bytes on the heap that this one newly holds.
+    /// Reads a serialized sum and adds it to this one. Returns the number of newly allocated heap bytes.
     pub(super) fn read(&mut self, from: &mut Reader) -> Result<usize, StateError> {
         let header = from.count()?;
         let mut grown = 0;

@@ -1,18 +1,19 @@
-//! Adding a column: two integers per term, in registers, exactly.
+//! Vectorized exact summation of columns. Each term is split into two integers, which are summed in SIMD registers.
 
 use super::exact::Exact;
 use crate::kernels::level::Kernel;
 use crate::kernels::{Level, Vector};
 use crate::math::two_product;
 
-/// Terms of a block: the sum of that many integers of 51 bits fits 64.
+/// The number of terms per block. The sum of this many 51-bit integers fits in 64 bits.
 const BLOCK: usize = 1024;
-/// Fewer terms than this are added one by one.
+/// Blocks shorter than this are added term by term.
 const FEW: usize = 48;
-/// Bits that an integer takes off its terms.
+/// The number of bits of a term that each of its two integers captures.
 const TAKEN: i32 = 51;
 
-/// Adds the terms of a column; returns the bytes on the heap that the sum newly holds. The level changes speed only.
+/// Adds all values of a column to `sum`, and returns the number of newly allocated heap bytes. The instruction set only
+/// affects speed.
 pub fn add_column(level: Level, column: &[f64], sum: &mut Exact<2>) -> usize {
     let mut grown = 0;
     for block in column.chunks(BLOCK) {
@@ -25,7 +26,8 @@ pub fn add_column(level: Level, column: &[f64], sum: &mut Exact<2>) -> usize {
     grown
 }
 
-/// Adds the products of two columns of one length; returns the bytes on the heap that the sum newly holds.
+/// Adds the elementwise products of two equally long columns to `sum`, and returns the number of newly allocated heap
+/// bytes.
 pub fn add_products(level: Level, x: &[f64], y: &[f64], sum: &mut Exact<4>) -> usize {
     let mut grown = 0;
     for (x, y) in x.chunks(BLOCK).zip(y.chunks(BLOCK)) {
@@ -51,11 +53,13 @@ impl BlockTotal {
     }
 }
 
-/// At most [`BLOCK`] terms. Adding 1.5 · 2^(52 + q) to a term rounds it to a multiple of 2^q that can be read off the
-/// bits; what is left over is exact, and is read off in the same way with a smaller q. The output is None where a term
-/// is not finite, or has bits below both, or magnitudes are extreme: then the block is to be added term by term.
+/// Sums at most [`BLOCK_TERMS`] terms exactly.
 ///
-/// Only integers are carried from term to term, so that the compiler may take as many at once as the level has.
+/// Adding 1.5 · 2^(52 + q) to a term rounds it to a multiple of 2^q, which can be read from the mantissa bits. The
+/// remainder is exact and is extracted in the same way with a smaller q. The output is `None` if a term is not finite,
+/// has bits below both parts, or has an extreme magnitude. The caller must then add the block term by term.
+///
+/// Only integers are carried between iterations, so the compiler is free to vectorize the loop.
 struct Block<'a>(&'a [f64]);
 
 impl Kernel for Block<'_> {
@@ -67,8 +71,10 @@ impl Kernel for Block<'_> {
     }
 }
 
-/// At most [`BLOCK`] products, each as the sum of two f64 (Dekker), added up separately. The output is None where a
-/// product is not such a sum, or where one of the totals is none.
+/// Sums at most [`BLOCK_TERMS`] products exactly.
+///
+/// Dekker's algorithm splits each product into two `f64` values, which are summed separately. The output is `None` if a
+/// product cannot be split exactly or either sum fails.
 struct Products<'a> {
     x: &'a [f64],
     y: &'a [f64],
@@ -79,7 +85,7 @@ impl Kernel for Products<'_> {
 
     #[inline(always)]
     fn run<V: Vector>(self) -> Self::Output {
-        // Factors below 2^500 overflow nowhere; what is not finite fails here too.
+        // Factors below 2^500 cannot overflow. This check also rejects NaN and infinity.
         if largest_exponent(self.x) >= 500 || largest_exponent(self.y) >= 500 {
             return None;
         }
@@ -91,7 +97,7 @@ impl Kernel for Products<'_> {
         }
         let (upper, lower) = (&upper[..self.x.len()], &lower[..self.x.len()]);
         let largest = largest_exponent(upper);
-        // Then a product that is not lost in the total is above 2^-500, and its lower part is exact.
+        // Past this check, every product that the block total can represent is above 2^-500, so its low part is exact.
         if vanished != 0 || largest != -1023 && largest < -399 {
             return None;
         }
@@ -99,7 +105,7 @@ impl Kernel for Products<'_> {
     }
 }
 
-/// The total of a block whose largest exponent is given.
+/// Returns the exact total of a block, given its largest exponent, or `None` if two integers per term are not enough.
 #[inline(always)]
 fn total(terms: &[f64], largest: i32) -> Option<BlockTotal> {
     if largest == -1023 {
@@ -109,7 +115,7 @@ fn total(terms: &[f64], largest: i32) -> Option<BlockTotal> {
     if !(-960..1018).contains(&largest) {
         return None;
     }
-    // All are less than 2^(largest + 1), so at most 2^50 · 2^upper.
+    // Every term is less than 2^(largest + 1), which is 2^50 · 2^upper.
     let upper = largest - (TAKEN - 2);
     let lower = upper - TAKEN;
     let [high, low, lost] = read_off(terms, magic(upper), magic(lower));
@@ -123,7 +129,8 @@ fn magic(q: i32) -> f64 {
     f64::from_bits((((52 + q + 1023) as u64) << 52) | 1 << 51)
 }
 
-/// The exponent of the largest magnitude: 1024 if there is an infinity or NaN, −1023 of nothing but zeros and subnormals.
+/// Returns the exponent of the largest magnitude. It is 1024 if there is an infinity or NaN, and −1023 if all terms are
+/// zero or subnormal.
 #[inline(always)]
 fn largest_exponent(terms: &[f64]) -> i32 {
     let mut largest = 0;
@@ -133,7 +140,7 @@ fn largest_exponent(terms: &[f64]) -> i32 {
     (largest >> 20) - 1023
 }
 
-/// The sums of the upper and of the lower integers of the terms, and the bits that neither has, disjoined.
+/// Returns the sums of the terms' upper and lower integers, and the bitwise OR of the remainders that neither captures.
 #[inline(always)]
 fn read_off(terms: &[f64], upper: f64, lower: f64) -> [u64; 3] {
     let (mut highs, mut lows, mut lost) = (0u64, 0u64, 0u64);

@@ -1,19 +1,19 @@
-//! An exact sum in a few words: a fixed-point window that follows the data, and the way out of it.
+//! Exact accumulator for floating-point sums: a sliding fixed-point window that falls back to a superaccumulator.
 
 use super::limbs::Limbs;
 use super::number::{Leading, Number};
 use super::wide::Wide;
 
-/// Bits of an f64's significand.
+/// The number of bits in an `f64` significand.
 const SIGNIFICAND: u32 = 53;
-/// An exponent of no window, so that the first term sets it.
+/// The exponent of an empty window. No term fits it, so the first term positions the window.
 const UNSET: i32 = 1 << 20;
 
-/// An exact sum: of f64 (`N` = 2) or of products of two f64 (`N` = 4).
+/// An exact sum of `f64` values (`N` = 2) or of products of two `f64` values (`N` = 4).
 ///
-/// The usual form is an integer of `N` · 64 bits, two's complement, times a power of two that is chosen around the
-/// first term and moves when a term needs it. The value is exact in every form, and forms are no part of it: equal
-/// multisets of terms are equal values, results and bytes, whatever form they are in.
+/// The usual representation is a window: a two's complement integer of `N` 64-bit limbs, times a power of two. The
+/// window is centered on the first term and moves when necessary. Both representations are exact, so equal multisets of
+/// terms give equal results and equal bytes regardless of which one is in use.
 #[derive(Debug, Clone)]
 pub struct Exact<const N: usize>(Form<N>);
 
@@ -29,7 +29,7 @@ impl<const N: usize> Default for Exact<N> {
     }
 }
 
-/// A finite f64 as ± significand · 2^exponent.
+/// A finite `f64` decomposed as ± significand · 2^exponent.
 #[derive(Clone, Copy)]
 struct Parts {
     negative: bool,
@@ -38,7 +38,7 @@ struct Parts {
 }
 
 impl Parts {
-    /// None where `x` is not finite.
+    /// Decomposes `x`, or returns `None` if it is not finite.
     #[inline(always)]
     fn of(x: f64) -> Option<Self> {
         let bits = x.to_bits();
@@ -53,7 +53,7 @@ impl Parts {
 }
 
 impl Exact<2> {
-    /// Adds a term; returns the bytes on the heap that the sum newly holds.
+    /// Adds a term, and returns the number of newly allocated heap bytes.
     #[inline(always)]
     pub fn add(&mut self, x: f64) -> usize {
         match Parts::of(x) {
@@ -62,7 +62,7 @@ impl Exact<2> {
         }
     }
 
-    /// Takes a term away: the inverse of [`Self::add`]; returns as it does.
+    /// Removes a term; the inverse of [`Self::add`]. Returns the number of newly allocated heap bytes.
     #[inline(always)]
     pub fn retract(&mut self, x: f64) -> usize {
         match Parts::of(x) {
@@ -81,7 +81,7 @@ impl Exact<2> {
         grown
     }
 
-    /// The sum, rounded once to the nearest f64 (ties to even); +0 where it is zero.
+    /// Returns the sum, correctly rounded (ties to even). A zero sum is +0.
     pub fn value(&self) -> f64 {
         match &self.0 {
             Form::Narrow { exponent, limbs } => {
@@ -92,7 +92,7 @@ impl Exact<2> {
         }
     }
 
-    /// The sum over a count, rounded once to the nearest f64 (ties to even).
+    /// Returns the sum divided by `count`, correctly rounded (ties to even).
     pub fn over(&self, count: u64) -> f64 {
         match &self.0 {
             Form::Narrow { exponent, limbs } => {
@@ -105,14 +105,15 @@ impl Exact<2> {
 }
 
 impl Exact<4> {
-    /// Adds the product of two factors; returns the bytes on the heap that the sum newly holds. A product with a
-    /// factor that is not finite is left out: the sums of the factors tell.
+    /// Adds the product `x * y`, and returns the number of newly allocated heap bytes.
+    ///
+    /// A product with a non-finite factor is skipped. Callers detect those from the sums of the factors.
     #[inline(always)]
     pub fn add(&mut self, x: f64, y: f64) -> usize {
         self.put_product(x, y, false)
     }
 
-    /// Takes a product away: the inverse of [`Self::add`]; returns as it does.
+    /// Removes a product; the inverse of [`Self::add`]. Returns the number of newly allocated heap bytes.
     #[inline(always)]
     pub fn retract(&mut self, x: f64, y: f64) -> usize {
         self.put_product(x, y, true)
@@ -127,16 +128,16 @@ impl Exact<4> {
 }
 
 impl<const N: usize> Exact<N> {
-    /// Factors of a term.
+    /// The number of factors in a term.
     const FACTORS: usize = N / 2;
-    /// Bits of the window.
+    /// The width of the window in bits.
     const BITS: i32 = 64 * N as i32;
-    /// Places by which a term may be shifted so that it leaves the two upper bits of the window free.
+    /// The largest left shift of a term that leaves the top two bits of the window free.
     const REACH: u32 = 64 * N as u32 - 2 - SIGNIFICAND * Self::FACTORS as u32;
-    /// Exponent of the lowest bit that a term can have.
+    /// The exponent of the lowest bit that a term can have.
     pub(super) const LOWEST: i32 = -1074 * Self::FACTORS as i32;
 
-    /// Adds ± magnitude · 2^exponent, for terms of the kind of this sum.
+    /// Adds a single term ± magnitude · 2^exponent, with a fast path for terms that fit the current window.
     #[inline(always)]
     fn put(&mut self, magnitude: u128, exponent: i32, negative: bool) -> usize {
         if let Form::Narrow { exponent: at, limbs } = &mut self.0 {
@@ -148,28 +149,32 @@ impl<const N: usize> Exact<N> {
         self.put_any(&[magnitude as u64, (magnitude >> 64) as u64], exponent, negative)
     }
 
-    /// Adds ± magnitude · 2^exponent, a number that sums of this kind can have, with no bit below [`Self::LOWEST`];
-    /// returns the bytes on the heap that the sum newly holds.
+    /// Adds ± magnitude · 2^exponent, moving or widening the window if necessary. Returns the number of newly allocated
+    /// heap bytes.
+    ///
+    /// The value must be in the range of this kind of sum and have no bit below [`Self::MIN_EXPONENT`].
     #[cold]
     #[inline(never)]
     pub(super) fn put_any(&mut self, magnitude: &[u64], exponent: i32, negative: bool) -> usize {
         let Some((low, high)) = span(magnitude) else { return 0 };
         let high = exponent + high;
-        // A window that also has room for the term's zeros at the end serves its like without moving.
+        // Prefer a window that also covers the term's trailing zeros, so that similar terms fit without moving it
+        // again.
         if self.fit(exponent, high) || self.fit(exponent + low, high) {
-            let Form::Narrow { exponent: at, limbs } = &mut self.0 else { unreachable!("only a window fits") };
+            let Form::Narrow { exponent: at, limbs } = &mut self.0 else { unreachable!("`fit_window` only succeeds for the narrow representation") };
             let term = signed(shifted(magnitude, exponent - *at, 0), negative);
             let added = add_checked(limbs, &term);
-            assert!(added, "the window was made for this sum");
+            assert!(added, "the window must have space for the term");
             return 0;
         }
         let grown = self.widen();
-        let Form::Wide(wide) = &mut self.0 else { unreachable!("it was widened") };
+        let Form::Wide(wide) = &mut self.0 else { unreachable!("the sum was just widened") };
         wide.add(magnitude, (exponent - Self::LOWEST) as usize, negative);
         grown
     }
 
-    /// Moves the window so that it holds bits `low..high` beside its own with one to spare; false if there is none.
+    /// Moves the window so that it covers both bits `low..high` and the current value, with one bit to spare. Returns
+    /// `false` if that is impossible.
     fn fit(&mut self, low: i32, high: i32) -> bool {
         let Form::Narrow { exponent, limbs } = &mut self.0 else { return false };
         let own = signed_span(limbs).map_or((low, high), |(l, h)| (*exponent + l, *exponent + h));
@@ -186,7 +191,7 @@ impl<const N: usize> Exact<N> {
         true
     }
 
-    /// Goes over to the form of all bits; returns the bytes on the heap that this took.
+    /// Switches to the superaccumulator, and returns the number of newly allocated heap bytes.
     fn widen(&mut self) -> usize {
         if matches!(self.0, Form::Wide(_)) {
             return 0;
@@ -201,7 +206,7 @@ impl<const N: usize> Exact<N> {
         heap
     }
 
-    /// Adds all that another sum holds; returns the bytes on the heap that this one newly holds.
+    /// Adds another sum, and returns the number of newly allocated heap bytes.
     pub fn merge(&mut self, other: &Self) -> usize {
         match &other.0 {
             Form::Narrow { .. } => {
@@ -218,7 +223,7 @@ impl<const N: usize> Exact<N> {
         }
     }
 
-    /// Bytes on the heap.
+    /// Returns the heap size in bytes.
     pub fn heap(&self) -> usize {
         match &self.0 {
             Form::Narrow { .. } => 0,
@@ -226,7 +231,7 @@ impl<const N: usize> Exact<N> {
         }
     }
 
-    /// What terms that are not finite make of the sum, if there are any.
+    /// Returns the NaN or infinity that the non-finite terms sum to, or `None` if there are none.
     #[inline]
     pub fn special(&self) -> Option<f64> {
         match &self.0 {
@@ -235,7 +240,7 @@ impl<const N: usize> Exact<N> {
         }
     }
 
-    /// Terms that are NaN, +∞ and −∞.
+    /// Returns the counts of NaN, +∞ and −∞ terms.
     pub(super) fn specials(&self) -> [u64; 3] {
         match &self.0 {
             Form::Narrow { .. } => [0; 3],
@@ -243,14 +248,14 @@ impl<const N: usize> Exact<N> {
         }
     }
 
-    /// Counts terms that are not finite: NaN, +∞, −∞.
+    /// Adds counts of NaN, +∞ and −∞ terms.
     pub(super) fn put_specials(&mut self, counts: [u64; 3]) -> usize {
         let mut terms = Wide::new(Self::FACTORS);
         [terms.nan, terms.plus, terms.minus] = counts;
         self.merge(&Self(Form::Wide(Box::new(terms))))
     }
 
-    /// The sum of the finite terms, without trailing zero bits.
+    /// Returns the exact sum of the finite terms.
     pub(super) fn number(&self) -> Number {
         match &self.0 {
             Form::Narrow { exponent, limbs } => of_signed(limbs, *exponent),
@@ -259,7 +264,7 @@ impl<const N: usize> Exact<N> {
     }
 }
 
-/// A two's complement integer times a power of two.
+/// Converts a two's complement integer times 2^exponent to a [`BigFloat`].
 fn of_signed(limbs: &[u64], exponent: i32) -> Number {
     let negative = limbs.last().is_some_and(|top| top >> 63 == 1);
     let mut magnitude: Limbs = limbs.iter().copied().collect();
@@ -272,7 +277,7 @@ fn of_signed(limbs: &[u64], exponent: i32) -> Number {
     Number::new(negative, magnitude, exponent)
 }
 
-/// Adds ± magnitude · 2^shift if that overflows nothing; else leaves the limbs as they are.
+/// Adds ± magnitude · 2^shift. On overflow, returns `false` and leaves the limbs unchanged.
 #[inline(always)]
 fn add_shifted<const N: usize>(limbs: &mut [u64; N], magnitude: u128, shift: u32, negative: bool) -> bool {
     if N == 2 {
@@ -305,13 +310,13 @@ fn add_shifted<const N: usize>(limbs: &mut [u64; N], magnitude: u128, shift: u32
     fits
 }
 
-/// Two limbs as an integer.
+/// Combines two limbs into an `i128`.
 #[inline(always)]
 fn joined(limbs: &[u64]) -> i128 {
     (u128::from(limbs[1]) << 64 | u128::from(limbs[0])) as i128
 }
 
-/// Adds a two's complement integer if that does not overflow; else leaves the limbs as they are.
+/// Adds a two's complement integer. On overflow, returns `false` and leaves the limbs unchanged.
 fn add_checked<const N: usize>(limbs: &mut [u64; N], term: &[u64; N]) -> bool {
     let mut carry = false;
     let mut sum = *limbs;
@@ -326,7 +331,7 @@ fn add_checked<const N: usize>(limbs: &mut [u64; N], term: &[u64; N]) -> bool {
     fits
 }
 
-/// The two's complement of ± a magnitude.
+/// Converts a sign and magnitude to two's complement.
 fn signed<const N: usize>(mut limbs: [u64; N], negative: bool) -> [u64; N] {
     if negative {
         let mut carry = true;
@@ -337,7 +342,7 @@ fn signed<const N: usize>(mut limbs: [u64; N], negative: bool) -> [u64; N] {
     limbs
 }
 
-/// The 64 bits from bit `from` on; below bit 0 there are zeros, above the limbs there is `fill`.
+/// Returns the 64 bits starting at bit `from`. Bits below 0 are zero, and limbs above the top are `fill`.
 fn word_at(limbs: &[u64], from: i32, fill: u64) -> u64 {
     let get = |i: i32| if i < 0 { 0 } else { limbs.get(i as usize).copied().unwrap_or(fill) };
     let (word, bit) = (from.div_euclid(64), from.rem_euclid(64));
@@ -345,17 +350,17 @@ fn word_at(limbs: &[u64], from: i32, fill: u64) -> u64 {
     get(word) >> bit | above
 }
 
-/// Limbs times 2^shift, in as many limbs as are asked for.
+/// Returns `limbs` times 2^shift, truncated or extended to `N` limbs.
 fn shifted<const N: usize>(limbs: &[u64], shift: i32, fill: u64) -> [u64; N] {
     std::array::from_fn(|i| word_at(limbs, 64 * i as i32 - shift, fill))
 }
 
-/// What a two's complement integer has above its limbs.
+/// Returns the limb that sign-extends a two's complement integer.
 fn fill(limbs: &[u64]) -> u64 {
     if limbs.last().is_some_and(|top| top >> 63 == 1) { u64::MAX } else { 0 }
 }
 
-/// The lowest set bit of a magnitude, and the place after the highest; None of zero.
+/// Returns the half-open range of bit positions from the lowest to the highest set bit, or `None` for zero.
 fn span(limbs: &[u64]) -> Option<(i32, i32)> {
     let first = limbs.iter().position(|l| *l != 0)?;
     let last = limbs.iter().rposition(|l| *l != 0)?;
@@ -364,7 +369,8 @@ fn span(limbs: &[u64]) -> Option<(i32, i32)> {
     Some((low as i32, high as i32))
 }
 
-/// As [`span`], of a two's complement integer; a negative one may get a bit more than it needs.
+/// Like [`bit_span`], but for a two's complement integer. The range of a negative value may be one bit wider than
+/// necessary.
 fn signed_span<const N: usize>(limbs: &[u64; N]) -> Option<(i32, i32)> {
     let (low, high) = span(limbs)?;
     if fill(limbs) == 0 {

@@ -1,11 +1,11 @@
-//! The digits of a number, 64 bits each: a few in place, more on the heap.
+//! Small-vector storage for the 64-bit limbs of a big number: inline if there are few, and on the heap otherwise.
 
 use std::ops::{Deref, DerefMut};
 
-/// As many as the results of sums in windows need.
+/// The inline capacity. It is enough for results computed from sums that fit their fixed-point windows.
 const FEW: usize = 14;
 
-/// Limbs, lowest first.
+/// A sequence of limbs, least significant first.
 #[derive(Debug, Clone)]
 pub(super) enum Limbs {
     Few { length: usize, limbs: [u64; FEW] },
@@ -13,7 +13,7 @@ pub(super) enum Limbs {
 }
 
 impl Limbs {
-    /// Zeros, with room for one more.
+    /// Creates `length` zero limbs. They are stored inline if there is space for one more.
     pub fn zeros(length: usize) -> Self {
         if length < FEW { Self::Few { length, limbs: [0; FEW] } } else { Self::Many(vec![0; length]) }
     }
@@ -29,7 +29,7 @@ impl Limbs {
         }
     }
 
-    /// Drops upper limbs.
+    /// Drops the most significant limbs, leaving at most `new_length`.
     pub fn truncate(&mut self, shorter: usize) {
         match self {
             Self::Few { length, .. } => *length = shorter.min(*length),

@@ -1,8 +1,9 @@
-//! Exact numbers of any size and their roundings: what sums become when they are evaluated.
+//! Arbitrary-precision binary floating point with correct rounding to `f64`, used to evaluate exact sums.
 
 use super::limbs::Limbs;
 
-/// ± limbs · 2^exponent, without zero limbs at the top and without zero bits at the end; zero has no limbs.
+/// The exact number ± limbs · 2^exponent. It is normalized to have no leading zero limbs and no trailing zero bits.
+/// Zero has no limbs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Number {
     negative: bool,
@@ -10,15 +11,15 @@ pub(super) struct Number {
     exponent: i32,
 }
 
-/// A number of 64 bits or more, cut to 64.
+/// A number truncated to its leading 64 bits, plus a sticky bit for correct rounding.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Leading {
     negative: bool,
-    /// The uppermost bit is set, unless the number is zero.
+    /// The significand. Its top bit is set unless the number is zero.
     bits: u64,
-    /// Of the lowest of the bits.
+    /// The exponent of the lowest bit of `bits`.
     exponent: i32,
-    /// Whether anything was cut off.
+    /// Whether any nonzero bits were truncated.
     more: bool,
 }
 
@@ -43,7 +44,7 @@ impl Number {
         Self { negative, limbs, exponent: exponent + 64 * first as i32 + bit as i32 }
     }
 
-    /// A count.
+    /// Converts an unsigned integer.
     pub fn count(n: u64) -> Self {
         Self::new(false, Limbs::from_iter([n]), 0)
     }
@@ -56,7 +57,7 @@ impl Number {
         self.negative
     }
 
-    /// The magnitude without its power of two; the lowest bit is set.
+    /// Returns the significand, which is odd unless the number is zero.
     pub fn limbs(&self) -> &[u64] {
         &self.limbs
     }
@@ -65,7 +66,7 @@ impl Number {
         self.exponent
     }
 
-    /// Product.
+    /// Returns the exact product.
     pub fn times(&self, other: &Self) -> Self {
         let mut limbs = Limbs::zeros(self.limbs.len() + other.limbs.len());
         for (i, a) in self.limbs.iter().enumerate() {
@@ -79,7 +80,7 @@ impl Number {
         Self::new(self.negative ^ other.negative, limbs, self.exponent + other.exponent)
     }
 
-    /// Difference.
+    /// Returns the exact difference.
     pub fn minus(&self, other: &Self) -> Self {
         if other.is_zero() {
             return self.clone();
@@ -103,17 +104,17 @@ impl Number {
         }
     }
 
-    /// Limbs that the magnitude needs at most for a smaller exponent.
+    /// Returns an upper bound on the number of limbs needed to express the magnitude with a smaller exponent.
     fn length_at(&self, exponent: i32) -> usize {
         self.limbs.len() + (self.exponent - exponent) as usize / 64 + 1
     }
 
-    /// The magnitude for a smaller exponent, with zeros above.
+    /// Returns the magnitude rescaled to a smaller exponent, zero-extended to `length` limbs.
     fn limbs_at(&self, exponent: i32, length: usize) -> Limbs {
         shifted_left(&self.limbs, (self.exponent - exponent) as u32, length)
     }
 
-    /// The nearest f64, ties to even; infinite where that is beyond the largest.
+    /// Rounds to the nearest `f64` (ties to even), overflowing to infinity.
     pub fn nearest(&self) -> f64 {
         self.leading().nearest()
     }
@@ -131,14 +132,14 @@ impl Number {
         Leading { negative: self.negative, bits, exponent, more }
     }
 
-    /// Quotient by a number other than zero, to 63 bits or more. Source: Knuth, "The Art of Computer Programming" 2,
-    /// 4.3.1, algorithm D, one digit of it.
+    /// Divides by a nonzero number, to at least 63 bits. This computes one digit of Algorithm D in Knuth, "The Art of
+    /// Computer Programming", volume 2, section 4.3.1.
     pub fn over(&self, divisor: &Self) -> Leading {
         if self.is_zero() {
             return Leading::ZERO;
         }
         let length = self.limbs.len().max(divisor.limbs.len());
-        // With their top bits at one place: rest · 2^63 is at least divisor · 2^62 and less than divisor · 2^64.
+        // Align the top bits, so that divisor · 2^62 <= dividend · 2^63 < divisor · 2^64.
         let (rest_places, divisor_places) = (places_to_top(&self.limbs, length), places_to_top(&divisor.limbs, length));
         let mut rest = shifted_left(&self.limbs, rest_places + 63, length + 1);
         let divisor_limbs = shifted_left(&divisor.limbs, divisor_places, length);
@@ -155,12 +156,12 @@ impl Number {
     }
 }
 
-/// By how many places limbs must move up so that the top bit of a longer number is set.
+/// Returns the left shift that moves the top bit of `limbs` to the top of a number of `length` limbs.
 fn places_to_top(limbs: &[u64], length: usize) -> u32 {
     64 * (length - limbs.len()) as u32 + limbs.last().map_or(0, |top| top.leading_zeros())
 }
 
-/// Limbs times 2^places, in so many limbs, which must hold it.
+/// Returns `limbs` times 2^places in `length` limbs, which must be enough to hold it.
 fn shifted_left(limbs: &[u64], places: u32, length: usize) -> Limbs {
     let (words, bits) = (places as usize / 64, places % 64);
     let mut moved = Limbs::zeros(length);
@@ -175,7 +176,7 @@ fn shifted_left(limbs: &[u64], places: u32, length: usize) -> Limbs {
     moved
 }
 
-/// The quotient's digit from the upper limbs: right, or up to two too large.
+/// Estimates a quotient digit from the top limbs. The estimate is at most 2 too large.
 fn estimate(rest: &[u64], divisor: &[u64]) -> u64 {
     let top = divisor[divisor.len() - 1];
     let [low, high] = [rest[rest.len() - 2], rest[rest.len() - 1]];
@@ -185,7 +186,8 @@ fn estimate(rest: &[u64], divisor: &[u64]) -> u64 {
     ((u128::from(high) << 64 | u128::from(low)) / u128::from(top)) as u64
 }
 
-/// Subtracts digit · divisor, which is a limb shorter; true if the result is below zero (and then wrapped).
+/// Subtracts `digit * divisor` from `rest`, which is one limb longer than `divisor`. Returns `true` if the result
+/// wrapped below zero.
 fn subtract_times(rest: &mut [u64], divisor: &[u64], digit: u64) -> bool {
     let mut carry = 0;
     let mut borrow = false;
@@ -197,7 +199,7 @@ fn subtract_times(rest: &mut [u64], divisor: &[u64], digit: u64) -> bool {
     borrow
 }
 
-/// Adds; true if the sum went beyond the limbs (and wrapped).
+/// Adds `term` in place, and returns the carry.
 fn add(limbs: &mut [u64], term: &[u64]) -> bool {
     let mut carry = false;
     for (i, limb) in limbs.iter_mut().enumerate() {
@@ -206,7 +208,7 @@ fn add(limbs: &mut [u64], term: &[u64]) -> bool {
     carry
 }
 
-/// Subtracts what is not larger.
+/// Subtracts `term` in place. It must not exceed `limbs`.
 fn subtract(limbs: &mut [u64], term: &[u64]) {
     let mut borrow = false;
     for (limb, term) in limbs.iter_mut().zip(term) {
@@ -228,14 +230,14 @@ impl Leading {
         Self { negative, bits: (moved >> 64) as u64, exponent: exponent + 64 - zeros as i32, more: moved as u64 != 0 }
     }
 
-    /// ± magnitude · 2^exponent / count, to 63 bits or more. The count is not zero.
+    /// Returns ± magnitude · 2^exponent / count, to at least 63 bits. `count` must not be zero.
     pub fn quotient(negative: bool, magnitude: u128, exponent: i32, count: u64) -> Self {
         if magnitude == 0 {
             return Self::ZERO;
         }
         let (zeros, places) = (magnitude.leading_zeros(), count.leading_zeros());
         let (moved, divisor) = (magnitude << zeros, u128::from(count << places));
-        // At least 2^126 over less than 2^64, and less than 2^127 over at least 2^63.
+        // The dividend is in [2^126, 2^127) and the divisor in [2^63, 2^64), so the quotient has 63 or 64 bits.
         let (digit, rest) = ((moved >> 1) / divisor, (moved >> 1) % divisor);
         let (digit, more) = (digit as u64, rest != 0 || moved & 1 == 1);
         let normal = digit.leading_zeros();
@@ -243,7 +245,7 @@ impl Leading {
         Self { negative, bits: digit << normal, exponent, more }
     }
 
-    /// The nearest f64, ties to even; infinite where that is beyond the largest.
+    /// Rounds to the nearest `f64` (ties to even), overflowing to infinity.
     #[inline]
     pub fn nearest(self) -> f64 {
         let sign = u64::from(self.negative) << 63;
@@ -262,7 +264,7 @@ impl Leading {
         f64::from_bits(sign | (upper + kept))
     }
 
-    /// All but the lowest bits, rounded to the nearest, ties to even. `dropped` is 1 to 64.
+    /// Drops the lowest `dropped` bits (1 to 64), rounding to nearest with ties to even.
     #[inline]
     fn kept(self, dropped: u32) -> u64 {
         let bits = u128::from(self.bits);
@@ -272,7 +274,7 @@ impl Leading {
         kept + u64::from(up)
     }
 
-    /// The square root of the number rounded to 53 bits, as an f64; NaN of a negative one.
+    /// Rounds the number to 53 bits and returns its square root, or NaN if it is negative.
     pub fn root(self) -> f64 {
         if self.bits == 0 {
             return 0.0;
@@ -284,12 +286,12 @@ impl Leading {
         let odd = exponent.rem_euclid(2);
         let root = (significand * f64::from(1 + odd)).sqrt();
         let half = (exponent - odd) / 2;
-        // In two steps, of which only the second may round.
+        // Scale in two steps, of which only the second can round.
         root * power_of_two(half / 2) * power_of_two(half - half / 2)
     }
 }
 
-/// 2^exponent for the exponents of normal f64.
+/// Returns 2^exponent, which must be a normal `f64`.
 fn power_of_two(exponent: i32) -> f64 {
     f64::from_bits(((exponent + 1023) as u64) << 52)
 }
@@ -347,7 +349,7 @@ mod tests {
 
     #[test]
     fn long_quotients_take_every_branch_of_the_estimate() {
-        // (2^128 − 1) / (2^64 − 1) = 2^64 + 1, and its neighbours.
+        // (2^128 − 1) / (2^64 − 1) = 2^64 + 1.
         let long = Number::new(false, Limbs::from_iter([u64::MAX, u64::MAX]), 0);
         let short = Number::new(false, Limbs::from_iter([u64::MAX]), 0);
         assert_eq!(long.over(&short).nearest(), 18_446_744_073_709_551_616.0);

@@ -1,29 +1,34 @@
-//! Exact sums of any stretch of a column, by one subtraction each.
+//! Exact prefix sums, which give the sum of any range of a column with one subtraction.
 
 use std::ops::Range;
 
 use super::number::Leading;
 
-/// Bits of an f64 below its exponent.
+/// The number of fraction bits in an `f64`.
 const FRACTION: u32 = 52;
 /// The biased exponent of NaN and infinities.
 const SPECIAL: u32 = 0x7ff;
-/// Places by which the exponents of terms may differ: a power of two that is an i64 moves them.
+/// The maximum difference between the exponents of two terms. Terms are aligned by multiplying with a power of two that
+/// must fit in an `i64`.
 const MOST_PLACES: u32 = 62;
 
-/// The sums of all beginnings of a column, as integers times one power of two. What it gives has the bits that
-/// [`Exact`](super::Exact) gives of the same terms.
+/// The prefix sums of a column, stored as integers times a common power of two. The results are bit-for-bit identical
+/// to those of [`ExactAccumulator`](super::ExactAccumulator).
 #[derive(Debug, Clone)]
 pub struct Running {
-    /// At `i`, the sum of the terms before the `i`th.
+    /// Element `i` is the sum of the first `i` terms.
     before: Vec<i128>,
     exponent: i32,
 }
 
 impl Running {
-    /// `None` where a term is not finite, where magnitudes differ by more than about 2^62, or where 128 bits do not hold the smallest term beside the sum of all.
+    /// Computes the prefix sums of `terms`.
+    ///
+    /// Returns `None` if a term is not finite, if magnitudes differ by more than a factor of about 2^62, or if 128 bits
+    /// cannot cover both the smallest term and the largest possible sum.
     pub fn of(terms: &[f64]) -> Option<Self> {
-        // Without their signs floats stand as their bits do; one less puts zeros last.
+        // Without the sign bit, floats sort like their bit patterns. Subtracting 1 wraps zeros to the top, which
+        // excludes them from the minimum.
         let (mut least, mut most) = (u64::MAX, 0);
         for magnitude in terms.iter().map(|x| x.to_bits() << 1) {
             (least, most) = (least.min(magnitude.wrapping_sub(1)), most.max(magnitude));
@@ -47,14 +52,15 @@ impl Running {
         Some(Self { before, exponent: least as i32 - 1075 })
     }
 
-    /// The sum of some terms, rounded once to the nearest f64 (ties to even); +0 where it is zero. Panics beyond the column.
+    /// Returns the sum of a range of terms, correctly rounded (ties to even). A zero sum is +0. Panics if the range is
+    /// out of bounds.
     #[inline]
     pub fn sum(&self, terms: Range<usize>) -> f64 {
         let sum = self.before[terms.end] - self.before[terms.start];
         Leading::of(sum < 0, sum.unsigned_abs(), self.exponent).nearest()
     }
 
-    /// Their sum over a count that is not zero, rounded once in the same way.
+    /// Returns the sum of a range of terms divided by a nonzero `count`, correctly rounded.
     pub fn over(&self, terms: Range<usize>, count: u64) -> f64 {
         let sum = self.before[terms.end] - self.before[terms.start];
         Leading::quotient(sum < 0, sum.unsigned_abs(), self.exponent, count).nearest()

@@ -1,4 +1,5 @@
-//! The sums that an aggregate keeps, and what is evaluated from them.
+//! Aggregate states built from exact sums, and the statistics computed from them: sum, mean, variance, covariance,
+//! correlation and linear regression.
 
 use super::bytes::{self, Reader, StateError};
 use super::column::{add_column, add_products};
@@ -6,37 +7,39 @@ use super::exact::Exact;
 use super::number::{Leading, Number};
 use crate::kernels::Level;
 
-/// Exact sums over rows of `C` columns. Equal multisets of rows give equal values and equal bytes, in whatever order
-/// rows were added, merged and taken away. What returns a `usize` returns the bytes on the heap newly held.
+/// An aggregate state of exact sums over rows of `C` columns.
+///
+/// Equal multisets of rows give equal results and equal bytes, in whatever order the rows were added, merged and
+/// removed. The methods that modify the state return the number of newly allocated heap bytes.
 pub trait Sums<const C: usize>: Clone + Default {
     /// Adds a row.
     fn add(&mut self, row: [f64; C]) -> usize;
 
-    /// Takes a row away that was added.
+    /// Removes a row that was added earlier.
     fn retract(&mut self, row: [f64; C]) -> usize;
 
-    /// Adds rows, given as columns of one length.
+    /// Adds rows, given as columns of equal length.
     fn add_columns(&mut self, level: Level, columns: [&[f64]; C]) -> usize {
         let _ = level;
         (0..columns[0].len()).map(|i| self.add(columns.map(|c| c[i]))).sum()
     }
 
-    /// Adds all rows of other sums.
+    /// Adds all rows of another state.
     fn merge(&mut self, other: &Self) -> usize;
 
-    /// Rows.
+    /// Returns the number of rows.
     fn count(&self) -> u64;
 
-    /// Bytes on the heap.
+    /// Returns the heap size in bytes.
     fn heap(&self) -> usize;
 
     /// Appends the canonical bytes.
     fn write(&self, to: &mut Vec<u8>);
 
-    /// Adds the rows of sums that were written.
+    /// Adds the rows of a state that was serialized with [`Self::write`].
     ///
     /// # Errors
-    /// The bytes are not such sums.
+    /// Returns an error if the bytes are not a valid state of this type.
     fn merge_bytes(&mut self, bytes: &[u8]) -> Result<usize, StateError>;
 }
 
@@ -64,7 +67,8 @@ pub struct Pair {
     xy: Exact<4>,
 }
 
-/// All that a line through points `[y, x]` depends on: [`Pair`] and both sums of squares.
+/// The state for correlation and linear regression over points `[y, x]`: a [`CovarianceState`] and both sums of
+/// squares.
 #[derive(Debug, Clone, Default)]
 pub struct Fit {
     pair: Pair,
@@ -72,7 +76,7 @@ pub struct Fit {
     xx: Exact<4>,
 }
 
-/// Sums over column `COLUMN` of rows of two.
+/// Applies a single-column state to column `COLUMN` of two-column rows.
 #[derive(Debug, Clone, Default)]
 pub struct Of<S, const COLUMN: usize>(pub S);
 
@@ -298,34 +302,36 @@ impl<S: Sums<1>, const COLUMN: usize> Sums<2> for Of<S, COLUMN> {
 }
 
 impl Total {
-    /// The sum; None of no rows.
+    /// Returns the sum, or `None` if there are no rows.
     pub fn sum(&self) -> Option<f64> {
         (self.n > 0).then(|| self.x.value())
     }
 
-    /// The mean; None of no rows.
+    /// Returns the mean, or `None` if there are no rows.
     pub fn mean(&self) -> Option<f64> {
         (self.n > 0).then(|| self.x.over(self.n))
     }
 }
 
 impl Spread {
-    /// Mean squared deviation from the mean, over n − 1 for a sample; None of too few rows.
+    /// Returns the sample variance if `sample` is set, and the population variance otherwise. Returns `None` if there
+    /// are too few rows.
     pub fn variance(&self, sample: bool) -> Option<f64> {
         self.over(sample).map(|v| v.map_or(f64::NAN, Leading::nearest))
     }
 
-    /// Square root of the variance.
+    /// Returns the standard deviation, the square root of [`Self::variance`].
     pub fn deviation(&self, sample: bool) -> Option<f64> {
         self.over(sample).map(|v| v.map_or(f64::NAN, Leading::root))
     }
 
-    /// Sum of squared deviations from the mean, S_xx; None of no rows.
+    /// Returns S_xx, the sum of squared deviations from the mean, or `None` if there are no rows.
     pub fn squares(&self) -> Option<f64> {
         let squares = || self.centred().map_or(f64::NAN, |c| c.over(&Number::count(self.n)).nearest());
         (self.n > 0).then(squares)
     }
 
+    /// Returns the variance before rounding. The outer `None` means too few rows, and the inner one a non-finite term.
     fn over(&self, sample: bool) -> Option<Option<Leading>> {
         let divisor = divisor(self.n, sample)?;
         Some(self.centred().map(|c| c.over(&divisor)))
@@ -337,13 +343,14 @@ impl Spread {
 }
 
 impl Pair {
-    /// Mean product of deviations from the means, over n − 1 for a sample; None of too few rows.
+    /// Returns the sample covariance if `sample` is set, and the population covariance otherwise. Returns `None` if
+    /// there are too few rows.
     pub fn covariance(&self, sample: bool) -> Option<f64> {
         let divisor = divisor(self.n, sample)?;
         Some(self.centred().map_or(f64::NAN, |c| c.over(&divisor).nearest()))
     }
 
-    /// Sum of products of deviations from the means, S_xy; None of no rows.
+    /// Returns S_xy, the sum of products of deviations from the means, or `None` if there are no rows.
     pub fn products(&self) -> Option<f64> {
         let products = || self.centred().map_or(f64::NAN, |c| c.over(&Number::count(self.n)).nearest());
         (self.n > 0).then(products)
@@ -367,8 +374,10 @@ impl Fit {
         Deviations { xx: centred(*n, &self.xx, x, x), yy: centred(*n, &self.yy, y, y), xy: self.pair.centred() }
     }
 
-    /// Pearson's correlation, never outside −1 to 1; None of fewer than two rows or where x or y has one value only.
-    /// As in DataFusion it is NaN where both x and y have NaN among them, and None where one has.
+    /// Returns Pearson's correlation, which is always in [−1, 1].
+    ///
+    /// Returns `None` if there are fewer than two rows or x or y is constant. As in DataFusion, the result is NaN if
+    /// both x and y contain NaN, and `None` if only one of them does.
     pub fn correlation(&self) -> Option<f64> {
         let nan = |sum: &Exact<2>| sum.special().is_some_and(f64::is_nan);
         match (nan(&self.pair.x), nan(&self.pair.y)) {
@@ -384,12 +393,12 @@ impl Fit {
         Some(if xy.negative() { -size } else { size })
     }
 
-    /// Slope of the least-squares line; None of fewer than two rows or where x has one value only.
+    /// Returns the slope of the least-squares line, or `None` if there are fewer than two rows or x is constant.
     pub fn slope(&self) -> Option<f64> {
         self.line(|d| Some(d.xy.as_ref()?.over(d.xx.as_ref()?)))
     }
 
-    /// Where the least-squares line has x = 0; None as for the slope.
+    /// Returns the intercept of the least-squares line, or `None` in the same cases as the slope.
     pub fn intercept(&self) -> Option<f64> {
         let Pair { n, x, y, .. } = &self.pair;
         // (Σy − slope · Σx) / n
@@ -400,7 +409,7 @@ impl Fit {
         })
     }
 
-    /// Share of the variance of y that the line explains; None also where y has one value only.
+    /// Returns the coefficient of determination R², or `None` if the slope is undefined or y is constant.
     pub fn determination(&self) -> Option<f64> {
         let constant = centred(self.pair.n, &self.yy, &self.pair.y, &self.pair.y).is_some_and(|yy| yy.is_zero());
         if constant {
@@ -412,7 +421,8 @@ impl Fit {
         })
     }
 
-    /// NaN where `value` finds terms that are not finite.
+    /// Evaluates a statistic of the regression line. Returns `None` if the line is undefined, and NaN if `value` finds
+    /// a non-finite term.
     fn line(&self, value: impl Fn(&Deviations) -> Option<Leading>) -> Option<f64> {
         let deviations = self.deviations();
         let vertical = deviations.xx.as_ref().is_some_and(Number::is_zero);
@@ -420,17 +430,17 @@ impl Fit {
     }
 }
 
-/// The sum, unless a term is not finite.
+/// Returns the exact sum, or `None` if a term is not finite.
 fn finite(sum: &Exact<2>) -> Option<Number> {
     sum.special().is_none().then(|| sum.number())
 }
 
-/// n · Σxy − Σx · Σy, unless a term is not finite.
+/// Returns n · Σxy − Σx · Σy, or `None` if a term is not finite.
 fn centred(n: u64, xy: &Exact<4>, x: &Exact<2>, y: &Exact<2>) -> Option<Number> {
     Some(xy.number().times(&Number::count(n)).minus(&finite(x)?.times(&finite(y)?)))
 }
 
-/// n · (n − 1) for a sample, else n²; None where it is zero.
+/// Returns n · (n − 1) for a sample and n² for a population, or `None` if that is zero.
 fn divisor(n: u64, sample: bool) -> Option<Number> {
     let divisor = Number::count(n).times(&Number::count(n.saturating_sub(u64::from(sample))));
     (!divisor.is_zero()).then_some(divisor)

@@ -1,25 +1,27 @@
-//! The superaccumulator of all bits: where a sum goes whose terms span more than a window.
+//! Superaccumulator: a fixed-point number that covers the full exponent range. It holds sums whose terms do not fit a
+//! sliding window.
 
-/// A two's complement fixed-point number that holds any 2^64 terms, and how many terms were not finite.
+/// A two's complement fixed-point number that can hold any sum of 2^64 terms, plus counts of the non-finite terms.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Wide {
-    /// Terms that are NaN; counts wrap, so that taking away is the inverse of adding in any order.
+    /// The number of NaN terms. The counts wrap, so removal is the inverse of addition in any order.
     pub nan: u64,
-    /// Terms that are +∞.
+    /// The number of +∞ terms.
     pub plus: u64,
-    /// Terms that are −∞.
+    /// The number of −∞ terms.
     pub minus: u64,
-    /// Lowest limb first; bit 0 of limb 0 is worth 2^lowest of the kind of sum.
+    /// The limbs, least significant first. Bit 0 is the lowest bit that a term can have.
     pub limbs: Vec<u64>,
 }
 
 impl Wide {
-    /// Zero with room for sums of terms of `factors` factors each (1 or 2): all their bits, 64 for the count, a sign.
+    /// Creates a zero sum for terms of `factors` factors (1 or 2). It covers their full range, plus 64 carry bits and a
+    /// sign bit.
     pub fn new(factors: usize) -> Self {
         Self { nan: 0, plus: 0, minus: 0, limbs: vec![0; 34 * factors] }
     }
 
-    /// Bytes on the heap, this struct included.
+    /// Returns the heap size in bytes, including this struct.
     pub fn heap(&self) -> usize {
         size_of::<Self>() + self.limbs.len() * size_of::<u64>()
     }
@@ -40,7 +42,7 @@ impl Wide {
         }
     }
 
-    /// Adds all that another one holds.
+    /// Adds another sum.
     pub fn merge(&mut self, other: &Self) {
         let mut carry = false;
         for (limb, term) in self.limbs.iter_mut().zip(&other.limbs) {
@@ -51,7 +53,7 @@ impl Wide {
         self.minus = self.minus.wrapping_add(other.minus);
     }
 
-    /// Counts (`by` 1) or takes away (−1, wrapping) a term that is not finite.
+    /// Counts a non-finite term. `delta` is 1 to add it, or `u64::MAX` (a wrapping −1) to remove it.
     pub fn count(&mut self, term: f64, by: u64) {
         let counter = match term {
             f64::INFINITY => &mut self.plus,
@@ -61,7 +63,7 @@ impl Wide {
         *counter = counter.wrapping_add(by);
     }
 
-    /// What the terms that are not finite make of the sum, if there are any.
+    /// Returns the NaN or infinity that the non-finite terms sum to, or `None` if there are none.
     pub fn special(&self) -> Option<f64> {
         match (self.nan, self.plus, self.minus) {
             (0, 0, 0) => None,

@@ -1,5 +1,7 @@
-//! A search by ask and tell. It goes in rounds: what a round tries follows from the seed and from the results of whole rounds before it,
-//! never from which of them came first.
+//! Hyperparameter search (grid, random, TPE and successive halving) with an ask-and-tell interface.
+//!
+//! The search proceeds in rounds. The trials of a round depend only on the seed and on the results of earlier complete
+//! rounds, never on the order in which results arrive.
 
 mod space;
 mod tpe;
@@ -13,70 +15,71 @@ pub use space::{Axis, Candidate, Domain, Interval, Space};
 
 use crate::philox::Stream;
 
-/// Trials that are drawn blindly before TPE proposes any.
+/// The number of random startup trials before TPE proposes any.
 const BLIND: usize = 10;
-/// Trials that TPE proposes at once.
+/// The number of trials that TPE proposes per round.
 const PROPOSED: usize = 2;
-/// Trials that must have come as far as a fold before one is stopped there.
+/// The number of trials that must have completed a fold before any is pruned at that fold.
 const WITNESSES: usize = 5;
-/// Of so many trials one goes on to the next rung of halving, with as many times the trees or epochs.
+/// In successive halving, one in this many trials advances to the next rung, with this many times the trees or epochs.
 const FACTOR: u32 = 3;
-/// The first rung has at least one part in so many of them.
+/// The first rung trains with at least the full budget divided by this.
 const MOST_PARTS: u32 = 27;
-/// Draws after which a space is taken to have no new point.
+/// The number of samples after which the search space is assumed to have no untried point.
 const ATTEMPTS: usize = 10_000;
 
-/// How trials are chosen.
+/// The search strategy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Method {
-    /// Every combination.
+    /// Grid search: every combination.
     Grid,
-    /// Drawn, none twice.
+    /// Random search, without duplicates.
     Random,
-    /// Near the best so far.
+    /// Tree-structured Parzen estimator: samples near the best trials so far.
     Tpe,
-    /// Successive halving (Jamieson and Talwalkar 2016): all with few trees or epochs, the best with more.
+    /// Successive halving (Jamieson and Talwalkar 2016): trains all candidates with few trees or epochs, and the best
+    /// ones with more.
     Halving,
 }
 
-/// What a search is to do.
+/// The configuration of a search.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan<'a> {
-    /// How trials are chosen.
+    /// The search strategy.
     pub method: Method,
-    /// Among what.
+    /// The search space.
     pub space: Space<'a>,
-    /// How many at most.
+    /// The maximum number of trials.
     pub trials: usize,
-    /// How many begin together at most, but in halving.
+    /// The maximum number of trials that start in one round. Successive halving ignores it.
     pub at_once: usize,
-    /// On how many folds each is measured; at least one.
+    /// The number of folds on which each trial is evaluated; at least one.
     pub folds: u32,
-    /// Whether a trial stops that is worse than the median after a fold.
+    /// Whether to prune a trial that is worse than the median after a fold.
     pub prune: bool,
-    /// Of all draws.
+    /// The random seed.
     pub seed: u64,
 }
 
-/// A candidate and what is known of it.
+/// A candidate and its results so far.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Trial {
-    /// What is tried.
+    /// The learner and hyperparameters.
     pub candidate: Candidate,
-    /// It was last trained with one part in so many of its trees or epochs.
+    /// The trial was last trained with its number of trees or epochs divided by this.
     pub parts: u32,
-    /// By fold, larger is better; none where it failed.
+    /// The score on each fold, where higher is better; `None` if training or evaluation failed.
     pub scores: Vec<Option<f64>>,
 }
 
 impl Trial {
-    /// The sum of its first scores, if it has them.
+    /// Returns the sum of the scores on the first `folds` folds, or `None` if one is missing or failed.
     fn sum(&self, folds: usize) -> Option<f64> {
         self.scores.get(..folds)?.iter().copied().sum()
     }
 
-    /// Better ones first: who did not fail, came further, scored more.
+    /// Orders the better trial first: by success, then budget, then number of folds completed, then score.
     fn order(&self, other: &Self) -> Ordering {
         let key = |trial: &Self| {
             let sum = trial.sum(trial.scores.len()).filter(|_| !trial.scores.is_empty());
@@ -86,55 +89,58 @@ impl Trial {
     }
 }
 
-/// What is to be trained and measured next.
+/// The trials to train and evaluate next.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Round {
-    /// By number, ascending.
+    /// The trial indices, in ascending order.
     pub trials: Vec<usize>,
-    /// On these folds.
+    /// The folds to evaluate them on.
     pub folds: Range<u32>,
 }
 
-/// A search under way.
+/// A running hyperparameter search.
 pub struct Search<'a> {
     plan: Plan<'a>,
     trials: Vec<Trial>,
     last: Round,
-    /// What is tried, where nothing is drawn.
+    /// The fixed list of candidates, if they are enumerated instead of sampled.
     listed: Option<Vec<Candidate>>,
 }
 
 impl<'a> Search<'a> {
-    /// Before its first round.
+    /// Creates a search that has not started.
     pub fn new(plan: Plan<'a>) -> Self {
         let is_all = plan.method == Method::Grid || plan.space.size().is_some_and(|size| size <= plan.trials);
         Self { plan, trials: Vec::new(), last: Round::default(), listed: is_all.then(|| plan.space.grid(plan.trials)) }
     }
 
-    /// A search that tries one candidate and no other.
+    /// Creates a search that tries a single candidate.
     pub fn of_one(plan: Plan<'a>, candidate: Candidate) -> Self {
         Self { listed: Some(vec![candidate]), ..Self::new(plan) }
     }
 
-    /// All trials so far, by number.
+    /// Returns all trials so far, in order of creation.
     pub fn trials(&self) -> &[Trial] {
         &self.trials
     }
 
-    /// Their numbers, the best first; of equally good ones the earlier.
+    /// Returns the trial indices from best to worst. Ties go to the earlier trial.
     pub fn ranking(&self) -> Vec<usize> {
         let mut numbers: Vec<usize> = (0..self.trials.len()).collect();
         numbers.sort_by(|a, b| self.trials[*a].order(&self.trials[*b]));
         numbers
     }
 
-    /// Takes in the score of a trial on its next fold.
+    /// Records the score of a trial on its next fold.
     pub fn tell(&mut self, trial: usize, score: Option<f64>) {
         self.trials[trial].scores.push(score);
     }
 
-    /// The next round, when all scores of the last are told; none at the end. Without time left no trial begins, and halving goes to its
-    /// last rung with the best one.
+    /// Returns the next round, or `None` when the search is finished. All scores of the previous round must have been
+    /// recorded.
+    ///
+    /// If `has_time` is false, no further trials start, and successive halving takes only the best trial straight to
+    /// the last rung.
     pub fn ask(&mut self, has_time: bool) -> Option<Round> {
         let mut round = match self.plan.method {
             Method::Halving => self.next_rung(has_time),
@@ -163,7 +169,7 @@ impl<'a> Search<'a> {
         }
         let new = &mut self.trials[first..];
         if method == Method::Halving && !new.is_empty() {
-            // The last rung still has a choice.
+            // Choose the first budget so that the last rung still compares several trials.
             let parts = FACTOR.pow((new.len() as u32 - 1).max(1).ilog(FACTOR)).min(MOST_PARTS);
             new.iter_mut().for_each(|trial| trial.parts = parts);
         }
@@ -171,7 +177,7 @@ impl<'a> Search<'a> {
         Round { trials: (first..self.trials.len()).collect(), folds: 0..if by_fold { 1 } else { folds } }
     }
 
-    /// A point that was not tried. Learners take turns as long as they have some.
+    /// Samples a candidate that has not been tried. Learners take turns for as long as they have untried points.
     fn draw(&self, number: usize) -> Option<Candidate> {
         let (space, stream) = (self.plan.space, Stream::new(self.plan.seed, "search", number as u64, 0));
         let mut counter = 0;
@@ -186,7 +192,8 @@ impl<'a> Search<'a> {
         proposed.or_else(|| blind.find(|point| !ranked.contains(&point)))
     }
 
-    /// Those of the last round that are no worse than the median of all that came as far.
+    /// Median pruning: advances the trials of the last round that are no worse than the median of all trials that
+    /// completed as many folds.
     fn next_fold(&self) -> Round {
         let done = self.last.folds.end;
         let mut sums: Vec<f64> = self.trials.iter().filter_map(|trial| trial.sum(done as usize)).collect();
@@ -196,6 +203,7 @@ impl<'a> Search<'a> {
         Round { trials: self.last.trials.iter().copied().filter(goes_on).collect(), folds: done..done + 1 }
     }
 
+    /// Successive halving: promotes the best trials of the last round to a larger budget.
     fn next_rung(&mut self, has_time: bool) -> Round {
         let folds = self.plan.folds;
         let may = |at: &usize| {

@@ -1,4 +1,4 @@
-//! What a search chooses among: learners, and settings with their values.
+//! The search space of a hyperparameter search: learners, and the values of each hyperparameter.
 
 use std::collections::BTreeMap;
 
@@ -7,26 +7,26 @@ use serde_json::Value;
 
 use crate::math::{exp, ln};
 
-/// The values of a setting.
+/// The values that a hyperparameter can take.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Domain {
-    /// These; at least one.
+    /// A non-empty list of values.
     Choices(Vec<Value>),
-    /// Numbers between two ends.
+    /// A numeric interval.
     Range(Interval),
 }
 
 /// Numbers from `low` to `high`, both included.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Interval {
-    /// The least; above 0 on a logarithmic scale.
+    /// The lower bound, which must be positive on a logarithmic scale.
     pub low: f64,
-    /// The greatest, above `low`.
+    /// The upper bound, which must be greater than `low`.
     pub high: f64,
-    /// Whether every factor of ten is as likely as another.
+    /// Whether values are sampled on a logarithmic scale.
     pub log: bool,
-    /// Whether they are whole.
+    /// Whether the values are integers.
     pub whole: bool,
 }
 
@@ -35,36 +35,39 @@ impl Interval {
         if self.log { ln(x) } else { x }
     }
 
-    /// The ends on the scale of draws: whole numbers at the ends are as likely as their neighbours.
+    /// Returns the bounds on the sampling scale. Integer ranges are widened by 0.5, so that their end values are as
+    /// likely as their neighbors.
     fn ends(&self) -> (f64, f64) {
         let half = if self.whole { 0.5 } else { 0.0 };
         (self.scaled(self.low - half), self.scaled(self.high + half))
     }
 
-    /// The value at a share of the way between two ends, with four digits, so that what a leaderboard shows can be typed.
+    /// Interpolates between two bounds on the sampling scale. The result is rounded to four significant digits, so that
+    /// it can be copied from the leaderboard.
     fn between(&self, (from, to): (f64, f64), share: f64) -> Value {
         let x = from + (to - from) * share;
         let x = if self.log { exp(x) } else { x };
         if self.whole {
             return Value::from(x.round().clamp(self.low, self.high) as i64);
         }
-        // A narrow range far from 0 needs more of them.
+        // A narrow range far from 0 needs more digits.
         let digits = 3 + (ln(self.high.abs() / (self.high - self.low)) / std::f64::consts::LN_10).clamp(0.0, 13.0) as usize;
         Value::from(format!("{x:.digits$e}").parse().unwrap_or(x).clamp(self.low, self.high))
     }
 
-    /// The value of a draw in [0, 1].
+    /// Maps a number in [0, 1] to a value in the interval.
     pub fn at(&self, share: f64) -> Value {
         self.between(self.ends(), share)
     }
 
-    /// The draw of a value.
+    /// Maps a value to its position in [0, 1]. It is the inverse of `value_at`.
     pub(super) fn share(&self, x: f64) -> f64 {
         let (from, to) = self.ends();
         (self.scaled(x) - from) / (to - from)
     }
 
-    /// So many values at equal distances from end to end, at least two; fewer where whole ones meet.
+    /// Returns `count` evenly spaced values that include both bounds; `count` must be at least 2. Duplicates from
+    /// rounding are removed.
     pub fn steps(&self, count: usize) -> Vec<Value> {
         let ends = (self.scaled(self.low), self.scaled(self.high));
         let mut values: Vec<Value> = (0..count).map(|step| self.between(ends, step as f64 / (count - 1) as f64)).collect();
@@ -73,34 +76,34 @@ impl Interval {
     }
 }
 
-/// A setting that is searched.
+/// A hyperparameter that is searched.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Axis {
     /// Its path in a job file: `train.l2`.
     pub path: String,
-    /// The learners that it is searched for, by number.
+    /// The indices of the learners that it applies to.
     pub learners: Vec<usize>,
     /// Its values.
     pub domain: Domain,
 }
 
-/// One point of a space.
+/// One point of a search space.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Candidate {
-    /// Which learner, from 0.
+    /// The index of the learner.
     pub learner: usize,
     /// Values by their paths.
     pub settings: BTreeMap<String, Value>,
 }
 
-/// Learners and settings.
+/// A search space: the competing learners and their hyperparameters.
 #[derive(Debug, Clone, Copy)]
 pub struct Space<'a> {
-    /// How many learners compete; at least one.
+    /// The number of learners; at least one.
     pub learners: usize,
-    /// The settings.
+    /// The hyperparameters.
     pub axes: &'a [Axis],
 }
 
@@ -109,14 +112,15 @@ impl<'a> Space<'a> {
         self.axes.iter().filter(move |axis| axis.learners.contains(&learner))
     }
 
-    /// How many points it has; none if it has a range.
+    /// Returns the number of points, or `None` if a hyperparameter is an interval.
     pub fn size(self) -> Option<usize> {
         let values = |axis: &Axis| if let Domain::Choices(values) = &axis.domain { Some(values.len()) } else { None };
         let of = |learner| self.axes_of(learner).try_fold(1_usize, |size, axis| Some(size.saturating_mul(values(axis)?)));
         (0..self.learners).try_fold(0_usize, |size, learner| Some(size.saturating_add(of(learner)?)))
     }
 
-    /// Its first points, learner after learner, the last setting changing fastest; of a range the ends.
+    /// Returns the first `limit` points of the grid, ordered by learner, with the last hyperparameter varying fastest.
+    /// An interval contributes its two bounds.
     pub fn grid(self, most: usize) -> Vec<Candidate> {
         let of = |learner: usize| {
             self.axes_of(learner).fold(vec![Candidate { learner, ..Candidate::default() }], |before, axis| {
@@ -127,7 +131,8 @@ impl<'a> Space<'a> {
         (0..self.learners).flat_map(of).take(most).collect()
     }
 
-    /// A value of a setting alone, and then beside each value of each other one: some are allowed only together.
+    /// Returns candidates for validating one value: the value alone, then paired with each boundary value of every
+    /// other hyperparameter. Some values are valid only in combination.
     pub fn beside(self, learner: usize, axis: &Axis, value: &Value) -> Vec<Candidate> {
         let alone = Candidate { learner, ..Candidate::default() }.with(axis, value.clone());
         let others = self.axes_of(learner).filter(|other| other.path != axis.path);
@@ -135,7 +140,7 @@ impl<'a> Space<'a> {
         std::iter::once(alone.clone()).chain(pairs).collect()
     }
 
-    /// A point of a learner, from numbers in [0, 1).
+    /// Samples a candidate for a learner, using uniform random numbers in [0, 1).
     pub(super) fn draw(self, learner: usize, mut uniform: impl FnMut() -> f64) -> Candidate {
         let settings = self.axes_of(learner).map(|axis| (axis.path.clone(), axis.domain.at(uniform()))).collect();
         Candidate { learner, settings }
@@ -143,7 +148,7 @@ impl<'a> Space<'a> {
 }
 
 impl Domain {
-    /// All choices, or both ends.
+    /// Returns all choices, or both bounds of an interval.
     pub fn corners(&self) -> Vec<Value> {
         match self {
             Self::Choices(values) => values.clone(),
@@ -160,7 +165,7 @@ impl Domain {
 }
 
 impl Candidate {
-    /// The same with this value of a setting.
+    /// Returns a copy with one hyperparameter set to `value`.
     #[must_use]
     pub fn with(&self, axis: &Axis, value: Value) -> Self {
         let mut out = self.clone();

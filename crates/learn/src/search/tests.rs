@@ -1,4 +1,4 @@
-//! Searches over functions whose best point is known.
+//! Tests of hyperparameter search, on functions whose optimum is known.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use serde_json::json;
@@ -17,7 +17,7 @@ fn plan(method: Method, axes: &[Axis], trials: usize) -> Plan<'_> {
     Plan { method, space: Space { learners: 1, axes }, trials, at_once: usize::MAX, folds: 1, prune: false, seed: 1 }
 }
 
-/// The trials, the best first, and how many each round had.
+/// Runs a search, and returns its trials from best to worst and the size of each round.
 fn run(plan: Plan<'_>, has_time: bool, score: impl Fn(&Candidate) -> Option<f64>) -> (Vec<Trial>, Vec<usize>) {
     let (mut search, mut sizes) = (Search::new(plan), Vec::new());
     while let Some(round) = search.ask(has_time) {
@@ -77,7 +77,7 @@ fn the_worse_half_stops_after_each_fold_and_failures_come_last() {
     assert_eq!((sizes, x(&trials[0].candidate), &trials[16].scores), (vec![17, 8, 4, 4], Some(15.0), &vec![None]));
 }
 
-/// Branin's function, whose least value is 0.397887 (Dixon and Szegő 1978).
+/// Uses the Branin function, whose minimum is 0.397887 (Dixon and Szegő 1978).
 #[test]
 fn tpe_comes_nearer_than_chance() {
     use std::f64::consts::PI;

@@ -1,27 +1,29 @@
-//! The tree-structured Parzen estimator: draws points near the best trials and takes the one that is likeliest among these relative to
-//! the others. Sources: Bergstra et al. (2011); kernels over all settings at once as in Falkner, Klein and Hutter (2018).
+//! The tree-structured Parzen estimator (TPE). It samples points near the best trials, and proposes the one with the
+//! highest ratio of its density under the good trials to that under the others.
+//!
+//! See Bergstra et al. (2011). The kernels are multivariate, as in Falkner, Klein and Hutter (2018).
 
 use super::space::{Candidate, Domain, Space};
 use crate::distributions::{normal_below, normal_quantile};
 use crate::math::{exp, pow};
 
-/// Share of the trials that are the good ones.
+/// The fraction of the trials that count as good.
 const GOOD: f64 = 0.15;
-/// Points that are drawn for one proposal.
+/// The number of points sampled for one proposal.
 const DRAWS: usize = 32;
-/// How often a choice near a trial is any, and not the trial's.
+/// The probability that a categorical value is resampled uniformly instead of copied from the trial.
 const OTHER_CHOICE: f64 = 0.3;
 
-/// A density: a kernel around each of some trials, and one that is level.
+/// A kernel density estimate: a mixture of one kernel per trial and a uniform prior.
 struct Parzen<'a> {
     space: Space<'a>,
     trials: &'a [&'a Candidate],
-    /// Standard deviation of kernels, as a share of a range.
+    /// The standard deviation of the kernels, as a fraction of an interval.
     width: f64,
 }
 
 impl Parzen<'_> {
-    /// The shares of a kernel that lie below 0 and below 1.
+    /// Returns the CDF of a kernel at 0 and at 1, where it is truncated.
     fn ends(&self, centre: f64) -> (f64, f64) {
         (normal_below(-centre / self.width), normal_below((1.0 - centre) / self.width))
     }
@@ -42,7 +44,7 @@ impl Parzen<'_> {
         })
     }
 
-    /// Relative to the level one.
+    /// Returns the density at a point, relative to the uniform prior.
     fn density(&self, point: &Candidate) -> f64 {
         let kernel = |trial: &Candidate| {
             self.space.axes_of(point.learner).fold(self.space.learners as f64, |product, axis| {
@@ -64,7 +66,8 @@ impl Parzen<'_> {
     }
 }
 
-/// The next point after these trials, the best first; none if all that were drawn have been tried.
+/// Proposes the next candidate, given the trials from best to worst. Returns `None` if every sampled point has already
+/// been tried.
 pub(super) fn propose(space: Space<'_>, ranked: &[&Candidate], mut uniform: impl FnMut() -> f64) -> Option<Candidate> {
     let (good, others) = ranked.split_at((GOOD * ranked.len() as f64).ceil() as usize);
     // Scott's rule.

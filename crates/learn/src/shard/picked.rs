@@ -1,4 +1,4 @@
-//! Some rows of a shard, in any order and any number of times, as a shard of their own.
+//! Row selection (take): builds a shard from some rows of another, in any order and with repetitions.
 
 use super::{Column, EncodedShard, Segment, Shared};
 
@@ -17,7 +17,7 @@ fn sparse<T: Copy>(offsets: &[u32], entries: &[T], rows: &[usize]) -> (Shared<u3
 }
 
 impl Column {
-    /// A copy of these rows.
+    /// Returns a copy of the given rows.
     #[must_use]
     pub fn picked(&self, rows: &[usize]) -> Self {
         match self {
@@ -37,13 +37,13 @@ impl Column {
     }
 }
 
-/// Bounds of so many rows that are all of one segment.
+/// Returns the split boundaries of a shard whose rows all belong to one data split.
 fn bounds(rows: usize, segment: Segment) -> [usize; 4] {
     std::array::from_fn(|at| if at > segment as usize { rows } else { 0 })
 }
 
 impl EncodedShard {
-    /// A copy of these rows, which are all of `segment` then.
+    /// Returns a copy of the given rows, all assigned to the split `segment`.
     #[must_use]
     pub fn picked(&self, rows: &[usize], segment: Segment) -> Self {
         Self {
@@ -59,7 +59,7 @@ impl EncodedShard {
         }
     }
 
-    /// The rows of one segment alone; the values stay where they are.
+    /// Returns the rows of one data split without copying.
     #[must_use]
     pub fn segment(&self, segment: Segment) -> Self {
         let rows = self.range(segment);
@@ -76,7 +76,7 @@ impl EncodedShard {
         }
     }
 
-    /// The same rows with other columns.
+    /// Returns the same rows with different feature columns.
     #[must_use]
     pub fn with_columns(&self, columns: Vec<Column>) -> Self {
         Self { columns, ..self.clone() }

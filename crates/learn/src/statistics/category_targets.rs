@@ -1,5 +1,8 @@
-//! `category_targets`: weight, mean and squared deviations of the target for every value of each bytes column, fold by fold of
-//! the training rows, so that a row can be given what the others say of its category.
+//! Target encoding statistics: the `category_targets` pass computes the weight, mean and squared deviations of the
+//! target for every category of each string column.
+//!
+//! The statistics are computed separately for each fold of the training rows, so that a row can be encoded using only
+//! the other folds.
 
 use std::ops::AddAssign;
 
@@ -12,12 +15,12 @@ use crate::hash::Parts;
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{Column, EncodedShard, Segment};
 
-/// Weighted targets of some rows.
+/// The weighted mean and sum of squared deviations of a set of values.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Tally {
-    /// Sum of the weights.
+    /// The sum of the weights.
     pub weight: f64,
-    /// Weighted mean; 0 without weight.
+    /// The weighted mean, or 0 if the weight is 0.
     pub mean: f64,
     /// Weighted sum of squared deviations from the mean.
     pub deviation: f64,
@@ -32,7 +35,7 @@ impl Tally {
 }
 
 impl AddAssign for Tally {
-    /// Chan, Golub and LeVeque's formula (1979).
+    /// Merges with the formula of Chan, Golub and LeVeque (1979).
     fn add_assign(&mut self, other: Self) {
         if self.weight == 0.0 {
             *self = other;
@@ -55,7 +58,7 @@ impl std::iter::Sum for Tally {
     }
 }
 
-/// A tally of each fold.
+/// The target moments of each fold.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ByFold(pub Vec<Tally>);
@@ -69,27 +72,28 @@ impl AddAssign for ByFold {
 /// The result of `category_targets`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CategoryTargetsOutput {
-    /// Bytes columns in schema order. Empty if no row trains.
+    /// The string columns in schema order. Empty if there are no training rows.
     pub columns: Vec<ColumnTargets>,
 }
 
-/// Targets of the values of one column.
+/// The target moments of each category of one column.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ColumnTargets {
     /// Column name.
     pub name: String,
-    /// Of all training rows.
+    /// The moments of all training rows.
     pub all: ByFold,
-    /// Of those without a value.
+    /// The moments of the rows in which the column is null.
     pub missing: ByFold,
-    /// Of those of each value, in bytewise order.
+    /// The moments of each category, in byte order.
     pub values: Vec<(VocabularyValue, ByFold)>,
 }
 
-/// What is known of one column. Past the limit values are dropped, so that a partial stays bounded.
+/// The partial result of one column. Once the limit is exceeded, the values are dropped to keep its size bounded.
 #[derive(Serialize, Deserialize)]
 struct Part {
     limit: u64,
+    /// True if the column has more than `limit` distinct values.
     over: bool,
     all: ByFold,
     missing: ByFold,
@@ -118,14 +122,14 @@ impl Merge for Part {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Params {
-    /// Most distinct values of a column.
+    /// The maximum number of distinct values in a column.
     limit: u64,
-    /// Folds that rows are drawn into by their ids.
+    /// The number of folds. Rows are assigned to them by row id.
     folds: u32,
-    /// For what they are drawn.
+    /// The salt of the fold assignment.
     purpose: String,
     seed: u64,
-    /// Times at which folds begin, where the ids of rows are times: one fewer than folds.
+    /// For time-based folds, where row ids are timestamps: the start of each fold except the first.
     #[serde(default)]
     cuts: Vec<i64>,
 }
@@ -135,7 +139,7 @@ struct CategoryTargets {
     names: Vec<String>,
 }
 
-/// What a shard has, or what it lacks.
+/// The partial result of a shard. `NoTarget` means that it has no target or no row ids.
 #[derive(Serialize, Deserialize)]
 enum Partial {
     Columns(PerColumn<Part>),
@@ -152,7 +156,7 @@ impl Merge for Partial {
 }
 
 impl CategoryTargets {
-    /// The rows that train: fold, target and weight of each.
+    /// Returns the fold, target and weight of each training row.
     fn rows(&self, shard: &EncodedShard) -> Option<Vec<(usize, f64, f64)>> {
         let (target, ids) = (shard.target.as_ref()?, shard.row_ids.as_ref()?);
         let folds = Parts::new(self.params.seed, &self.params.purpose, self.params.folds, &self.params.cuts);
@@ -209,7 +213,7 @@ impl SinglePass for CategoryTargets {
         let parts = match total {
             None => Vec::new(),
             Some(Partial::Columns(parts)) => parts,
-            Some(Partial::NoTarget) => return Err(LearnError::Data("the rows have no target or no ids".into())),
+            Some(Partial::NoTarget) => return Err(LearnError::Data("the rows have no target or no row ids".into())),
         };
         let column = |(name, part): (&String, Part)| {
             if part.over {
@@ -225,11 +229,14 @@ impl SinglePass for CategoryTargets {
     }
 }
 
-/// `category_targets` with its parameters checked: `limit` (distinct values), `folds`, `purpose` and `seed` of the folds.
+/// Validates the parameters and builds the `category_targets` pass.
+///
+/// The parameters are `limit` (the maximum number of distinct values), and `folds`, `purpose`, `seed` and `cuts`, which
+/// define the folds.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     let params: Params = params(spec)?;
     if params.folds == 0 || (!params.cuts.is_empty() && params.cuts.len() + 1 != params.folds as usize) {
-        return Err(LearnError::param("folds", "there is at least one, and one more than `cuts`"));
+        return Err(LearnError::param("folds", "must be at least 1, and one more than the number of `cuts` if those are given"));
     }
     Ok(Box::new(Erased(Once(CategoryTargets { params, names: names(spec) }))))
 }

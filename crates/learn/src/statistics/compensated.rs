@@ -1,4 +1,5 @@
-//! Sums that keep what rounding loses, so that a total agrees with one added in another order to the last bits.
+//! Compensated (Kahan-Neumaier) summation, which tracks the rounding error so that a total barely depends on the order
+//! of addition.
 
 use std::ops::AddAssign;
 
@@ -6,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::algorithm::Merge;
 
-/// A sum with its rounding error. Source: Neumaier (1974), "Rundungsfehleranalyse einiger Verfahren zur
-/// Summation endlicher Summen". Terms are finite.
+/// A floating-point sum together with its accumulated rounding error. Terms must be finite.
+///
+/// Source: Neumaier (1974), "Rundungsfehleranalyse einiger Verfahren zur Summation endlicher Summen".
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Compensated {
     sum: f64,
@@ -23,12 +25,12 @@ impl Compensated {
         self.sum = total;
     }
 
-    /// The sum.
+    /// Returns the sum, corrected by the rounding error.
     pub fn value(self) -> f64 {
         self.sum + self.lost
     }
 
-    /// The sum of terms in their order.
+    /// Sums the terms in the given order.
     pub fn of(terms: impl IntoIterator<Item = f64>) -> Self {
         let mut sum = Self::default();
         terms.into_iter().for_each(|t| sum.add(t));

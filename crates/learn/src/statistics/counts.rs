@@ -1,5 +1,7 @@
-//! `counts`: per segment and numeric column the rows whose value is neither 0 nor missing, exactly. Checks are
-//! columns that are 1 where a row breaks them; their counts come from here.
+//! Nonzero counts: the `counts` pass counts, for each data split and numeric column, the rows whose value is neither 0
+//! nor missing.
+//!
+//! Data checks are compiled to columns that are 1 where a row violates the check, and this pass counts the violations.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,14 +16,14 @@ use crate::shard::{EncodedShard, Segment};
 /// The result of `counts`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountsOutput {
-    /// Over all rows.
+    /// The counts over all rows.
     #[serde(flatten)]
     pub all: RowCounts,
-    /// By segment name; segments without rows are absent.
+    /// The counts by data split. Splits without rows are absent.
     pub segments: BTreeMap<String, RowCounts>,
 }
 
-/// Rows, and rows that are not 0 per column.
+/// The number of rows, and the number of nonzero values in each column.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowCounts {
     /// Number of rows.
@@ -30,7 +32,7 @@ pub struct RowCounts {
     pub columns: Vec<ColumnCount>,
 }
 
-/// How often a column is not 0.
+/// The number of nonzero values in one column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnCount {
     /// Column name.
@@ -93,7 +95,7 @@ impl SinglePass for Counts {
     }
 }
 
-/// `counts` with its parameters checked: none.
+/// Builds the `counts` pass, which accepts no parameters.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     let Params {} = params(spec)?;
     Ok(Box::new(Erased(Once(Counts { names: names(spec) }))))

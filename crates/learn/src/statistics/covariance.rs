@@ -1,5 +1,8 @@
-//! `covariance`: means and covariances of numeric columns over the training rows: means first, products of what differs from them
-//! then, by the kernel that makes Hessians.
+//! Covariance matrix: the `covariance` program computes the means and covariances of numeric columns over the training
+//! rows.
+//!
+//! The first step computes the means. The second sums the products of the deviations from them, reusing the Hessian
+//! kernel.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +12,7 @@ use crate::kernels::{self, Affine, Design, Level, Linear, Loss, Rows, Survey};
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{EncodedShard, Schema};
 
-/// Most columns: a matrix of them goes to every worker and back.
+/// The maximum number of columns. It bounds the matrix that every worker sends.
 pub const MOST_COLUMNS: usize = 1_024;
 
 /// The result of `covariance`.
@@ -17,13 +20,13 @@ pub const MOST_COLUMNS: usize = 1_024;
 pub struct CovarianceOutput {
     /// Names of the columns, in schema order.
     pub columns: Vec<String>,
-    /// Training rows.
+    /// The number of training rows.
     pub rows: u64,
-    /// Values that are missing or infinite, for each column; where there are some, nothing else was computed.
+    /// The number of missing or infinite values in each column. If there are any, nothing else is computed.
     pub odd: Vec<u64>,
-    /// Means of the columns; none where a value is odd.
+    /// The column means. Empty if any value is missing or infinite.
     pub means: Vec<f64>,
-    /// Sums of products of deviations, upper triangle by rows; none if one is too large.
+    /// The sums of products of deviations, as an upper triangle in row-major order. Empty if any sum overflows.
     pub products: Vec<f64>,
 }
 
@@ -47,7 +50,7 @@ impl Merge for Partial {
             (Partial::Survey(a), Partial::Survey(b)) => a.merge(b),
             (Partial::Products(a), Partial::Products(b)) => a.iter_mut().zip(b).for_each(|(a, b)| *a += b),
             (_, Partial::Fault(fault)) => *self = Partial::Fault(fault),
-            _ => *self = Partial::Fault("partials of two different steps met".into()),
+            _ => *self = Partial::Fault("cannot merge partial results from different steps".into()),
         }
     }
 }
@@ -59,6 +62,8 @@ struct Covariance {
 }
 
 impl Covariance {
+    /// Returns the column statistics in the first step, when `means` is `None`, and the products of deviations in the
+    /// second.
     fn answer(&self, means: Option<&Vec<f64>>, shard: &EncodedShard) -> Result<Partial, LearnError> {
         let rows = SegmentChoice::Train.range(shard);
         let design = Design::new(&self.schema, shard, rows.clone())?;
@@ -67,7 +72,7 @@ impl Covariance {
         let Some(means) = means else { return Ok(Partial::Survey(kernels::survey(self.level, 1, false, &design, rows))) };
         let (none, ones) = (vec![0.0; design.width], vec![1.0; design.width]);
         if means.len() != design.width {
-            return Err(LearnError::Data("a step is of another schema than the shard".into()));
+            return Err(LearnError::Data("the step input does not match the schema of the shard".into()));
         }
         let linear = Linear { intercept: 0.0, shift: &none, weight: &none };
         let affine = Affine { shift: means, scale: &ones };
@@ -118,21 +123,21 @@ impl Algorithm for Covariance {
         let Some(survey) = state.survey else {
             return Ok(CovarianceOutput { columns, rows: 0, odd: vec![0; width], means: vec![0.0; width], products: Vec::new() });
         };
-        // What JSON cannot hold is of no use either.
+        // Non-finite results are dropped, because they are useless and JSON cannot represent them.
         let odd = survey.bad_values.iter().any(|bad| *bad > 0);
         let means = survey.classes.first().filter(|_| !odd).map(|moments| moments.mean[..width].to_vec()).unwrap_or_default();
-        // The first row is that of the constant 1.
+        // Skip the first row of the Hessian, which belongs to the intercept.
         let products = state.products.get(width + 1..).filter(|products| products.iter().all(|x| x.is_finite()));
         let products = products.unwrap_or_default().to_vec();
         Ok(CovarianceOutput { columns, rows: survey.rows, odd: survey.bad_values, means, products })
     }
 }
 
-/// `covariance`, which has no parameters.
+/// Builds the `covariance` program, which has no parameters.
 pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
     let names = names(spec);
     if names.len() > MOST_COLUMNS {
-        return Err(LearnError::Data(format!("covariances of {} columns: {MOST_COLUMNS} are possible", names.len())));
+        return Err(LearnError::Data(format!("cannot compute the covariances of {} columns: the maximum is {MOST_COLUMNS}", names.len())));
     }
     Ok(Box::new(Erased(Covariance { schema: spec.schema.clone(), names, level })))
 }

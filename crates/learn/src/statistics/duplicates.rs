@@ -1,6 +1,8 @@
-//! `duplicates`: the exact number of rows whose row id an earlier row has. The first step counts the rows. Each further step
-//! collects the distinct ids of as large a range as fits into memory. Ids are hashes, so the width of a range gives its size.
-//! Workers own parts of the range, and send the coordinator only their counts.
+//! Duplicate detection: the `duplicates` program counts exactly how many rows repeat the row id of an earlier row.
+//!
+//! The first step counts the rows. Each further step collects the distinct ids of as large a range as fits in memory.
+//! Ids are hashes, so the width of a range determines its size. Workers own parts of the range and send only their
+//! counts to the coordinator.
 
 use std::ops::Range;
 
@@ -14,7 +16,7 @@ use crate::program::reduce_scatter::{
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::EncodedShard;
 
-/// Ranges of ids are given by this many leading bits.
+/// The number of leading bits that define a range of ids.
 const PREFIX_BITS: u32 = 32;
 const PREFIXES: u64 = 1 << PREFIX_BITS;
 /// The encoded size of a distinct id.
@@ -23,7 +25,7 @@ const BYTES_PER_ID: u64 = 20;
 /// The default of `per_pass`.
 pub const DEFAULT_PER_PASS: u64 = 1_000_000;
 
-/// Most repeated ids that are told.
+/// The maximum number of duplicated ids that are reported.
 const TOLD: usize = 10;
 
 /// The result of `duplicates`.
@@ -31,11 +33,11 @@ const TOLD: usize = 10;
 pub struct DuplicatesOutput {
     /// Number of rows.
     pub rows: u64,
-    /// Number of different row ids.
+    /// The number of distinct row ids.
     pub distinct: u64,
-    /// rows − distinct.
+    /// `rows - distinct`.
     pub duplicates: u64,
-    /// The first ids that several rows have, ten at most, as numbers to the base of 16.
+    /// Up to ten of the smallest duplicated ids, in hexadecimal.
     #[serde(default)]
     pub repeated: Vec<String>,
 }
@@ -47,7 +49,7 @@ struct State {
     /// The first prefix that is not collected yet.
     next_prefix: u64,
     found: IdSummary,
-    /// The workers of the next step.
+    /// The shuffle capacity of the workers in the next step.
     #[serde(skip)]
     capacity: ShuffleCapacity,
 }
@@ -76,7 +78,7 @@ enum Partial {
     Ids(Runs<u128, Seen>),
 }
 
-/// Whether an id was met more than once.
+/// True if an id occurred more than once.
 #[derive(Debug, Serialize, Deserialize)]
 struct Seen(bool);
 
@@ -215,7 +217,7 @@ impl ReduceScatter for Duplicates {
         let prefixes = self.select_prefixes(state)?;
         let width = prefixes.end - prefixes.start;
         let rows = ((u128::from(state.rows?) * u128::from(width)) >> PREFIX_BITS) as u64;
-        // The size of all steps together decides, because workers with little memory take many small steps.
+        // Decide by the total size of all steps, because workers with little memory take many small steps.
         if offer.shuffle.workers == 0 || state.rows? * BYTES_PER_ID < offer.min_bytes {
             return None;
         }
@@ -245,7 +247,8 @@ impl ReduceScatter for Duplicates {
     }
 }
 
-/// `duplicates` with its parameters checked: `per_pass` (the rows of a step that the coordinator merges).
+/// Validates the parameters and builds the `duplicates` program. `per_pass` is the number of rows in a step that the
+/// coordinator merges.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     Ok(Box::new(Erased(Duplicates { params: params(spec)? })))
 }

@@ -1,5 +1,7 @@
-//! `examples`: the first rows, in canonical order, of which a flag is set or whose id is among some, with the texts of their
-//! other columns.
+//! Example rows for error reports: the `examples` pass returns the first rows, in canonical order, that have a flag set
+//! or one of the given row ids.
+//!
+//! The values of the other columns are returned as strings.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,9 +14,9 @@ use crate::shard::{Column, EncodedShard};
 /// The result of `examples`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExamplesOutput {
-    /// Names of the columns behind the flags.
+    /// The names of the columns that follow the flag columns.
     pub columns: Vec<String>,
-    /// The rows: their values as text, without one where it is missing.
+    /// The values of each row as strings. Missing values are `None`.
     pub rows: Vec<Vec<Option<VocabularyValue>>>,
 }
 
@@ -34,11 +36,11 @@ impl Merge for Rows {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Params {
-    /// How many rows at most.
+    /// The maximum number of rows to return.
     most: usize,
-    /// How many of the columns are flags; they stand first.
+    /// The number of leading columns that are flags.
     flags: usize,
-    /// Ids of rows, as numbers to the base of 16.
+    /// The row ids to select, in hexadecimal.
     #[serde(default)]
     ids: Vec<String>,
 }
@@ -74,11 +76,12 @@ impl SinglePass for Examples {
     }
 }
 
-/// `examples` with its parameters checked: `most` rows, `flags` (how many of the columns are some), `ids`.
+/// Validates the parameters and builds the `examples` pass. The parameters are `most` (the maximum number of rows),
+/// `flags` (the number of flag columns) and `ids`.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     let Params { most, flags, ids } = params(spec)?;
     let id = |text: &String| {
-        u128::from_str_radix(text, 16).map_err(|_| LearnError::param("ids", format!("`{text}` is no number to the base of 16")))
+        u128::from_str_radix(text, 16).map_err(|_| LearnError::param("ids", format!("`{text}` is not a hexadecimal number")))
     };
     let ids = ids.iter().map(id).collect::<Result<_, _>>()?;
     Ok(Box::new(Erased(Once(Examples { most, flags, ids, names: names(spec) }))))

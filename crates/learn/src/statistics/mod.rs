@@ -1,5 +1,7 @@
-//! Statistics as programs: profiles, vocabularies, quantiles and checks over shards, exact and independent of
-//! how shards are spread. A file per program; what several of them need stands here.
+//! Distributed statistics: profiles, vocabularies, quantiles and data checks over shards.
+//!
+//! Results are exact and do not depend on how shards are assigned to workers. Each program has its own file, and this
+//! module holds the helpers that they share.
 
 pub mod category_targets;
 pub mod compensated;
@@ -33,7 +35,7 @@ use crate::algorithm::{Algorithm, LearnError, Merge, Progress, Wire};
 use crate::program::ProgramSpec;
 use crate::shard::{Column, EncodedShard, Segment};
 
-/// Rows that a statistic looks at: the parameter `segment`.
+/// The rows that a statistic covers, set by the parameter `segment`: one data split or all rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SegmentChoice {
@@ -49,7 +51,7 @@ pub enum SegmentChoice {
 }
 
 impl SegmentChoice {
-    /// The chosen rows of a shard.
+    /// Returns the range of the selected rows in a shard.
     pub fn range(self, shard: &EncodedShard) -> Range<usize> {
         match self {
             SegmentChoice::Train => shard.range(Segment::Train),
@@ -60,18 +62,18 @@ impl SegmentChoice {
     }
 }
 
-/// The program's parameters as its own type; a wrong or unknown one is an error with the program's name.
+/// Deserializes the parameters of a program. An invalid or unknown parameter gives an error that names the program.
 pub(crate) fn params<T: DeserializeOwned>(spec: &ProgramSpec) -> Result<T, LearnError> {
     let object = if spec.params.is_null() { Value::Object(serde_json::Map::new()) } else { spec.params.clone() };
     serde_json::from_value(object).map_err(|e| LearnError::param(&spec.name, e.to_string()))
 }
 
-/// Names of the schema's columns, in order.
+/// Returns the names of the schema's columns, in order.
 pub(crate) fn names(spec: &ProgramSpec) -> Vec<String> {
     spec.schema.features.iter().map(|f| f.name.clone()).collect()
 }
 
-/// Rows of a numeric column as f64; `None` for other columns.
+/// Returns the given rows of a numeric column as `f64`, or `None` if the column is not numeric.
 pub(crate) fn numbers(column: &Column, rows: Range<usize>) -> Option<Cow<'_, [f64]>> {
     match column {
         Column::F64(values) => Some(Cow::Borrowed(&values[rows])),
@@ -80,13 +82,13 @@ pub(crate) fn numbers(column: &Column, rows: Range<usize>) -> Option<Cow<'_, [f6
     }
 }
 
-/// Something per segment; `None` where no row of it was met.
+/// One value per data split, or `None` for a split without rows.
 pub(crate) type PerSegment<T> = [Option<T>; 3];
 
-/// Something per column; `None` for columns of another type than the statistic takes.
+/// One value per column, or `None` for a column whose type the statistic does not support.
 pub(crate) type PerColumn<T> = Vec<Option<T>>;
 
-/// Builds the leaf of every segment of a shard that has rows; `None` if none has.
+/// Computes `leaf` for every non-empty data split of a shard. Returns `None` if the shard has no rows.
 pub(crate) fn per_segment<T>(shard: &EncodedShard, leaf: impl Fn(Range<usize>) -> T) -> Option<PerSegment<T>> {
     let parts = Segment::ALL.map(|s| Some(shard.range(s)).filter(|rows| !rows.is_empty()).map(&leaf));
     parts.iter().any(Option::is_some).then_some(parts)
@@ -120,19 +122,19 @@ impl Merge for u64 {
     }
 }
 
-/// A statistic that needs one step: a leaf per shard, a total, a result.
+/// A statistic that needs a single pass: each shard produces a partial result, and the merged partials give the output.
 pub(crate) trait SinglePass: Send + Sync + 'static {
-    /// What a shard contributes.
+    /// The mergeable partial result of one or more shards.
     type Partial: Merge + Wire;
-    /// The result.
+    /// The final result.
     type Output: Serialize + DeserializeOwned;
-    /// A shard's contribution; `None` without rows of interest.
+    /// Returns the partial result of one shard (a leaf of the reduction tree), or `None` if it has no relevant rows.
     fn leaf(&self, shard: &EncodedShard) -> Option<Self::Partial>;
-    /// The result of the total.
+    /// Computes the final result from the merged partials.
     fn result(&self, total: Option<Self::Partial>) -> Result<Self::Output, LearnError>;
 }
 
-/// A [`SinglePass`] as an algorithm.
+/// Adapts a [`SinglePass`] to the `Algorithm` trait.
 pub(crate) struct Once<T>(pub T);
 
 impl<T: SinglePass> Algorithm for Once<T> {
@@ -163,7 +165,8 @@ impl<T: SinglePass> Algorithm for Once<T> {
     }
 }
 
-/// Serde of an f64 that may be infinite or NaN, which JSON numbers cannot: a number, or `"inf"`, `"-inf"`, `"nan"`.
+/// Serde helpers for an `f64` that may be infinite or NaN, which JSON numbers cannot represent. The value is written as
+/// a number or as `"inf"`, `"-inf"` or `"nan"`.
 pub mod wide_float {
     use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
@@ -174,13 +177,13 @@ pub mod wide_float {
         Name(String),
     }
 
-    /// Writes the number or its name.
+    /// Serializes a finite value as a number, and any other value as a string.
     pub fn serialize<S: Serializer>(value: &f64, serializer: S) -> Result<S::Ok, S::Error> {
         let wide = if value.is_finite() { Wide::Number(*value) } else { Wide::Name(value.to_string().to_lowercase()) };
         wide.serialize(serializer)
     }
 
-    /// Reads the number or its name.
+    /// Deserializes a number or one of the three strings.
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<f64, D::Error> {
         match Wide::deserialize(deserializer)? {
             Wide::Number(value) => Ok(value),
@@ -188,7 +191,7 @@ pub mod wide_float {
                 "inf" => Ok(f64::INFINITY),
                 "-inf" => Ok(f64::NEG_INFINITY),
                 "nan" => Ok(f64::NAN),
-                _ => Err(D::Error::custom(format!("`{name}` is not a number: inf, -inf or nan expected"))),
+                _ => Err(D::Error::custom(format!("`{name}` is not a number: expected inf, -inf or nan"))),
             },
         }
     }

@@ -1,5 +1,8 @@
-//! `moments`: per segment and numeric column rows, missing, infinite, mean, variance, min and max in one pass.
-//! Inside a shard two passes over the finite values in 16 fixed lanes; across shards Chan's formula along the tree.
+//! Column moments: the `moments` pass computes the row, missing and infinite counts, mean, variance, minimum and
+//! maximum of each numeric column in each data split.
+//!
+//! Within a shard, it makes two passes over the finite values in 16 fixed SIMD lanes. Shards are merged along the
+//! reduction tree with Chan's formula.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,14 +16,14 @@ use crate::kernels::{LANES, Level, Number, lane_sum};
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{Column, EncodedShard, Segment};
 
-/// Moments of numbers; mean, m2, min and max are of the finite ones.
+/// Mergeable summary statistics of numbers. `mean`, `m2`, `min` and `max` cover only the finite values.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Moments {
-    /// Finite values.
+    /// The number of finite values.
     pub finite: u64,
-    /// NaN.
+    /// The number of NaN values.
     pub missing: u64,
-    /// Positive and negative infinities.
+    /// The number of infinite values of either sign.
     pub infinite: u64,
     /// Mean; 0 without finite values.
     pub mean: f64,
@@ -33,12 +36,12 @@ pub struct Moments {
 }
 
 impl Moments {
-    /// Moments of one shard's values.
+    /// Computes the moments of one shard's values.
     pub fn of(values: &[f64]) -> Self {
         Level::detect().run(Look(values))
     }
 
-    /// Moments of one shard's rows of a column; `None` for columns that are not numeric.
+    /// Computes the moments of a range of rows of a column. Returns `None` if the column is not numeric.
     fn of_column(level: Level, column: &Column, rows: Range<usize>) -> Option<Self> {
         match column {
             Column::F32(values) => Some(level.run(Look(&values[rows]))),
@@ -51,7 +54,7 @@ impl Moments {
         Self { finite: 0, missing: 0, infinite: 0, mean: 0.0, m2: 0.0, min: f64::INFINITY, max: f64::NEG_INFINITY }
     }
 
-    /// Number of values of any kind.
+    /// Returns the number of values, including missing and infinite ones.
     pub fn rows(&self) -> u64 {
         self.finite + self.missing + self.infinite
     }
@@ -72,7 +75,7 @@ impl<T: Number + 'static> Kernel for Look<'_, T> {
     }
 }
 
-/// Counts, smallest and largest value. Of equal values (0 and −0) the first one counts.
+/// Computes the counts, the minimum and the maximum. If 0.0 and −0.0 tie, the first one wins.
 #[inline(always)]
 fn extremes<T: Number>(values: &[T]) -> Moments {
     let (mut low, mut high) = ([f64::INFINITY; LANES], [f64::NEG_INFINITY; LANES]);
@@ -105,7 +108,7 @@ fn extremes<T: Number>(values: &[T]) -> Moments {
     out
 }
 
-/// The first value that equals `value`: only the two zeros differ from what they equal.
+/// Returns the first value that equals `value`. This matters only for zero, whose sign may differ.
 #[inline(always)]
 fn first_of<T: Number>(values: &[T], value: f64) -> f64 {
     if value != 0.0 {
@@ -119,8 +122,8 @@ fn first_of<T: Number>(values: &[T], value: f64) -> f64 {
     value
 }
 
-/// A constant column has exactly its value as mean and no variance. Else a first mean, then deviations from it
-/// correct both: the textbook two-pass algorithm with compensation.
+/// Computes the mean and the sum of squared deviations with the corrected two-pass algorithm. A constant column gets
+/// exactly its value as the mean and zero variance.
 #[inline(always)]
 fn mean_and_m2<T: Number>(values: &[T], known: &Moments) -> (f64, f64) {
     if known.min == known.max {
@@ -131,18 +134,18 @@ fn mean_and_m2<T: Number>(values: &[T], known: &Moments) -> (f64, f64) {
     let rough = sum / n;
     let [drift, squares] = lanes(values, |v| [v - rough, (v - rough) * (v - rough)]);
     let m2 = squares - drift * drift / n;
-    // Rounding may take it below 0; what overflowed stays NaN.
+    // Rounding can make the result negative. A NaN caused by overflow is preserved.
     (rough + drift / n, if m2 < 0.0 { 0.0 } else { m2 })
 }
 
-/// Sums of `f` over the finite values: lane i takes rows i, i + 16 …; lanes are added pairwise.
+/// Sums `f` over the finite values. Lane i takes rows i, i + 16 and so on, and the lanes are added pairwise.
 #[inline(always)]
 fn lanes<T: Number>(values: &[T], f: impl Fn(f64) -> [f64; 2]) -> [f64; 2] {
     let (mut first, mut second) = ([0.0; LANES], [0.0; LANES]);
     let (blocks, tail) = values.as_chunks::<LANES>();
     let term = |v: f64| if v.is_finite() { f(v) } else { [0.0; 2] };
     for block in blocks {
-        // Terms first, sums then: written as one loop it is not vectorised.
+        // Compute the terms before summing them, because the compiler does not vectorize a single combined loop.
         let (mut a, mut b) = ([0.0; LANES], [0.0; LANES]);
         for l in 0..LANES {
             [a[l], b[l]] = term(block[l].number());
@@ -179,20 +182,20 @@ impl Merge for Moments {
     }
 }
 
-/// The result of `moments`. Segments without rows and columns that are not numeric are absent.
+/// The result of `moments`. Data splits without rows and non-numeric columns are absent.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct MomentsOutput {
-    /// By segment name, columns in schema order.
+    /// The moments of each data split, with columns in schema order.
     pub segments: BTreeMap<String, Vec<ColumnMoments>>,
 }
 
-/// Moments of one column in one segment. What is of finite values is `None` where there is none, or where it
-/// does not fit into an f64 (numbers around 1e300).
+/// The moments of one column in one data split. A statistic is `None` if there are no finite values, or if it overflows
+/// an `f64` (for values around 1e300).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ColumnMoments {
     /// Column name.
     pub name: String,
-    /// Rows of the segment.
+    /// The number of rows in the split.
     pub rows: u64,
     /// Rows with null or NaN.
     pub missing: u64,
@@ -211,7 +214,7 @@ pub struct ColumnMoments {
 }
 
 impl ColumnMoments {
-    /// The named moments as they are reported.
+    /// Converts accumulated moments to their reported form.
     pub fn new(name: &str, moments: &Moments) -> Self {
         let known = |value: f64| (moments.finite > 0 && value.is_finite()).then_some(value);
         Self {
@@ -264,7 +267,7 @@ impl SinglePass for MomentsPass {
     }
 }
 
-/// `moments` with its parameters checked: none.
+/// Builds the `moments` pass, which accepts no parameters.
 pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
     let Params {} = params(spec)?;
     Ok(Box::new(Erased(Once(MomentsPass::new(spec, level)))))
@@ -286,7 +289,7 @@ mod tests {
         let values: Vec<f64> = (0..1000).map(|i| 1e9 + f64::from(i % 2)).collect();
         let mut moments = Moments::of(&values[..333]);
         moments.merge(Moments::of(&values[333..]));
-        // The means of the halves are known to 1e-7, so their difference squared to about 1e-10.
+        // The means of the two parts are accurate to 1e-7, so their squared difference is accurate to about 1e-10.
         assert!((moments.m2 / 1000.0 - 0.25).abs() < 1e-9);
     }
 

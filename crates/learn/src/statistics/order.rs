@@ -1,13 +1,14 @@
-//! Floats as integers in the same order: the key of exact quantiles and of exact ranks.
+//! Order-preserving integer keys for floats, used for exact quantiles and exact ranks.
 
-/// A key whose unsigned order is the order of the numbers; −0.0 and 0.0 share one. `value` is not NaN.
+/// Returns a key whose unsigned order matches the numeric order. −0.0 and 0.0 have the same key. `value` must not be
+/// NaN.
 #[inline(always)]
 pub fn key(value: f64) -> u64 {
     let bits = if value == 0.0 { 0 } else { value.to_bits() };
     if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
 }
 
-/// The number of a key.
+/// Returns the number that a key represents.
 pub fn value(key: u64) -> f64 {
     f64::from_bits(if key >> 63 == 1 { key & !(1 << 63) } else { !key })
 }

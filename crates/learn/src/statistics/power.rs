@@ -1,9 +1,12 @@
-//! `power`: the exponent that makes each numeric column most like a normal one, by maximum likelihood, with mean and variance of
-//! what it gives. Each step tries several exponents over all columns at once and narrows the range around the best.
+//! Power transforms (Box-Cox and Yeo-Johnson): the `power` program finds the exponent that makes each numeric column
+//! closest to normal, by maximum likelihood.
 //!
-//! Far from zero, a transformation is a tiny change on top of a large constant: with λ = −5, every year becomes 0.2. The
-//! search therefore measures values relative to an origin, the training value nearest to zero. That is an increasing
-//! affine function of the transformation, so it has the same best exponent and the same standardized values.
+//! It also returns the mean and variance of the transformed values. Each step tries several exponents for all columns
+//! at once and narrows the interval around the best.
+//!
+//! Far from zero, a transformation is a tiny change on top of a large constant: with λ = −5, every year becomes 0.2.
+//! The search therefore measures values relative to an origin, the training value nearest to zero. That is an
+//! increasing affine function of the transformation, so it has the same best exponent and the same standardized values.
 //!
 //! Sources: Box and Cox (1964); Yeo and Johnson (2000).
 
@@ -15,27 +18,27 @@ use crate::math::{exp, expm1, ln, log1p};
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::EncodedShard;
 
-/// Exponents that one step tries.
+/// The number of exponents that one step tries.
 const TRIED: usize = 9;
-/// Where the search begins.
+/// The initial search interval of the exponent.
 const WIDEST: (f64, f64) = (-5.0, 5.0);
-/// Width at which the range is narrow enough.
+/// The search ends when the interval is narrower than this.
 const NARROW: f64 = 1e-7;
-/// Values whose standard deviation is below this share of their size count as nearly constant.
+/// Values count as nearly constant if their standard deviation is below this fraction of their magnitude.
 const LEAST_SPREAD: f64 = 1e-7;
 
-/// A family of transformations.
+/// A family of power transforms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Family {
-    /// For any numbers.
+    /// Yeo-Johnson, which accepts any number.
     YeoJohnson,
-    /// For numbers above 0.
+    /// Box-Cox, which accepts only positive numbers.
     BoxCox,
 }
 
 impl Family {
-    /// The transformed value; NaN where there is none.
+    /// Returns the transformed value, or NaN if `x` is outside the domain.
     pub fn apply(self, x: f64, lambda: f64) -> f64 {
         match self {
             Family::BoxCox if x <= 0.0 => f64::NAN,
@@ -75,7 +78,8 @@ impl Family {
         if change.abs() < 0.5 { log1p(change) } else { ln(self.base(x)) - ln(self.base(origin)) }
     }
 
-    /// Logarithm of the slope at `x`, for an exponent of 2: it is (λ − 1) times this.
+    /// Returns the logarithm of the derivative at `x` for λ = 2. For any other exponent, it is (λ − 1) times this
+    /// value.
     fn log_slope(self, x: f64, origin: Option<f64>) -> f64 {
         match (self, origin) {
             (_, Some(origin)) => origin.signum() * self.log_ratio(x, origin),
@@ -85,7 +89,7 @@ impl Family {
         }
     }
 
-    /// Whether a number can be transformed.
+    /// Returns true if `x` is in the domain of the transform.
     fn takes(self, x: f64) -> bool {
         x.is_finite() && (self == Family::YeoJohnson || x > 0.0)
     }
@@ -96,37 +100,38 @@ fn branch_exponent(x: f64, lambda: f64) -> f64 {
     if x < 0.0 { 2.0 - lambda } else { lambda }
 }
 
-/// (e^(λ·l) − 1) / λ, and its limit l for λ = 0.
+/// Returns (e^(λ·l) − 1) / λ, the Box-Cox transform of the number whose logarithm is `l`. The limit for λ = 0 is `l`.
 fn bent(l: f64, lambda: f64) -> f64 {
     let product = lambda * l;
-    // Near 0 the difference would cancel out.
+    // Near 0, use the Taylor series to avoid cancellation.
     if product.abs() < 1e-5 { l * (1.0 + product / 2.0 * (1.0 + product / 3.0)) } else { (exp(product) - 1.0) / lambda }
 }
 
 /// The result of `power`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PowerOutput {
-    /// Numeric columns in schema order; empty if no row trains.
+    /// The numeric columns in schema order. Empty if there are no training rows.
     pub columns: Vec<ColumnPower>,
 }
 
-/// What was found for a column.
+/// The fitted power transform of one column.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ColumnPower {
-    /// Its name.
+    /// The name of the column.
     pub name: String,
-    /// Rows with a value.
+    /// The number of values that can be transformed.
     pub values: u64,
-    /// Values that cannot be transformed: infinite, or for Box-Cox not above 0.
+    /// The number of values that cannot be transformed: infinite ones, and non-positive ones for Box-Cox.
     pub odd: u64,
     /// The exponent.
     pub lambda: f64,
-    /// The origin for [`Family::apply_relative`]. It is absent if the values include zero or have both signs.
+    /// The origin for [`PowerTransformFamily::apply_relative`]. It is absent if the values include zero or have both
+    /// signs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<f64>,
     /// Mean of the transformed values, relative to the origin.
     pub mean: f64,
-    /// Their variance.
+    /// The variance of the transformed values.
     pub variance: f64,
 }
 
@@ -140,14 +145,14 @@ impl ColumnPower {
     }
 }
 
-/// Count, mean and squared deviations.
+/// The mean and the sum of squared deviations of the values transformed with one exponent.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 struct Tally {
     mean: f64,
     deviation: f64,
 }
 
-/// What a step found of a column: for each exponent that was tried.
+/// The partial result of one column in one step, with the moments of each candidate exponent.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Part {
     values: u64,
@@ -209,14 +214,14 @@ impl Search {
         true
     }
 
-    /// Narrows the range around the exponent of the greatest likelihood.
+    /// Narrows the interval around the exponent with the highest likelihood.
     fn narrow(&mut self, part: &Part) {
         let tried = self.tried();
         let n = part.values as f64;
         let likelihood = |i: usize| (tried[i] - 1.0) * part.log_slopes - n / 2.0 * ln(part.tried[i].deviation / n);
         let mut best = 0;
         for i in 1..TRIED {
-            // NaN, where a transformed value overflows, is never better.
+            // The likelihood is NaN if a transformed value overflows. Such a candidate is never better.
             if likelihood(i) > likelihood(best) || likelihood(best).is_nan() {
                 best = i;
             }
@@ -305,7 +310,7 @@ impl Algorithm for Power {
                 continue;
             }
             search.narrow(part);
-            // Without two different values, or with odd ones, there is nothing to look for.
+            // There is nothing to search for if the column has invalid values or fewer than two distinct ones.
             let idle = part.values < 2 || part.odd > 0 || part.tried.iter().all(|tally| tally.deviation <= 0.0);
             narrow &= idle || search.high - search.low < NARROW;
         }
@@ -330,7 +335,8 @@ impl Algorithm for Power {
     }
 }
 
-/// `power` over the training rows, with its parameter checked: `family`, `yeo-johnson` or `box-cox`.
+/// Validates the parameters and builds the `power` program over the training rows. `family` is `yeo-johnson` or
+/// `box-cox`.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     let Params { family } = params(spec)?;
     Ok(Box::new(Erased(Power { family, names: names(spec) })))

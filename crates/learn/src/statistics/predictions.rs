@@ -1,4 +1,5 @@
-//! `predictions`: what a model predicts for drawn training rows, as columns like those of `profile`.
+//! Prediction profiles: the `predictions` pass scores a sample of the training rows and profiles each output column in
+//! the same format as `profile`.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,10 +12,10 @@ use crate::model::{Model, Score, Task, likeliest};
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{EncodedShard, Schema, Segment};
 
-/// Scores that all drawn rows have together, at most: with many classes fewer rows are drawn.
+/// The maximum total number of scores in the sample. With many classes, fewer rows are sampled.
 const SCORES: u64 = 1 << 20;
 
-/// A model whose predictions are described.
+/// The pass that profiles a model's predictions.
 pub(crate) struct Predictions {
     task: Task,
     cut: f64,
@@ -24,13 +25,13 @@ pub(crate) struct Predictions {
     draw: Draw,
 }
 
-/// Predictions of drawn rows.
+/// The predictions for the sampled rows.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Predicted {
     rows: u64,
-    /// Rows predicted to be of each class, by its number; empty where there are none.
+    /// The number of rows predicted as each class, by class index. Empty for tasks without classes.
     classes: Runs<u32, u64>,
-    /// Infinite scores and the finite ones, for each score that a row has.
+    /// For each output, the number of infinite scores and the counts of the finite scores by sort key.
     scores: Vec<(u64, Runs<u64, u64>)>,
 }
 
@@ -46,7 +47,7 @@ impl Merge for Predicted {
 }
 
 impl Predictions {
-    /// Predictions of a model that was checked against the schema.
+    /// Creates the profiler. The model must already have been validated against the schema.
     pub(crate) fn new(model: &Model, schema: Schema, draw: Draw) -> Self {
         Self {
             task: model.task(),
@@ -58,7 +59,7 @@ impl Predictions {
         }
     }
 
-    /// Rows that are drawn of all.
+    /// Returns the target size of the sample.
     fn most(&self) -> u64 {
         SAMPLE.min(SCORES / self.outputs as u64).max(1)
     }
@@ -73,14 +74,14 @@ impl Predictions {
         }
     }
 
-    /// Columns as they are written where rows are scored: `prediction`, and the probability of the positive class or of
-    /// each.
+    /// Returns the names of the score columns as scoring writes them: `prediction`, or the probability of the positive
+    /// class or of each class.
     fn names(&self) -> Vec<String> {
         match self.task {
             Task::Regression | Task::Ranking | Task::Anomaly => vec!["prediction".to_owned()],
             Task::Binary => vec!["probability".to_owned()],
             Task::Multiclass => self.schema.classes.iter().map(|class| format!("probability_{class}")).collect(),
-            // The first score is the cluster.
+            // The first output is the cluster index, which is profiled as a class instead.
             Task::Cluster => vec![String::new(), "distance".to_owned()],
         }
     }
@@ -93,7 +94,7 @@ impl SinglePass for Predictions {
     fn leaf(&self, shard: &EncodedShard) -> Option<Predicted> {
         let rows = self.draw.some(shard, self.most());
         let offsets = shard.offset.as_ref().is_none_or(|offsets| offsets.len() == shard.rows);
-        // Whoever measures the model says so of a shard that is not as the model's schema.
+        // Skip a shard that does not match the model's schema. Model evaluation reports that error.
         if rows.is_empty() || !offsets || Design::new(&self.schema, shard, 0..shard.rows).is_err() {
             return None;
         }
@@ -137,7 +138,8 @@ struct Params {
     draw: Draw,
 }
 
-/// `predictions` with its parameters checked: `model` (as JSON), `draw` (`seed`, and `rows` of the dataset).
+/// Validates the parameters and builds the `predictions` pass. The parameters are `model` (as JSON) and `draw` (the
+/// `seed` and the number of `rows` in the dataset).
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     let Params { model, draw } = params(spec)?;
     model.check(&spec.schema)?;

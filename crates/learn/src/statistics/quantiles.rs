@@ -1,6 +1,8 @@
-//! `quantiles`: exact order statistics of numeric columns by radix select. A number is its order-preserving
-//! 64-bit key; every step counts the next bits of the keys that share the prefix of a wanted rank. Only integers
-//! are added, so the result knows nothing of shards. Five steps for any number of columns and probabilities.
+//! Exact quantiles: the `quantiles` program finds order statistics of numeric columns by radix selection.
+//!
+//! Numbers are converted to order-preserving 64-bit keys. Each step builds a histogram of the next bits of the keys
+//! that share a prefix with a requested rank. Only integers are added, so the result does not depend on the sharding.
+//! Five steps suffice for any number of columns and probabilities.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +16,10 @@ use crate::shard::{Column, EncodedShard};
 
 const KEY_BITS: u32 = 64;
 
-/// Bits that a step looks at. The first 16 are sign, exponent and four bits of the fraction, of which real data
-/// uses few values; later ones spread evenly, so fewer bits bound a partial.
+/// Returns the number of key bits that a step resolves.
+///
+/// The first 16 bits are the sign, the exponent and four bits of the mantissa, which take few distinct values in real
+/// data. Later bits are uniformly distributed, so steps use fewer of them to bound the size of a partial.
 fn step_bits(depth: u32) -> u32 {
     if depth == 0 { 16 } else { 12 }
 }
@@ -32,7 +36,7 @@ pub struct QuantilesOutput {
 pub struct ColumnQuantiles {
     /// Column name.
     pub name: String,
-    /// Values counted: all but NaN.
+    /// The number of values, excluding NaN.
     pub values: u64,
     /// Rows with null or NaN.
     pub missing: u64,
@@ -40,7 +44,7 @@ pub struct ColumnQuantiles {
     pub quantiles: Vec<Quantile>,
 }
 
-/// One quantile: the two order statistics around it, and where it stands between them.
+/// One quantile: the two surrounding order statistics and the position between them.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Quantile {
     /// Probability in [0, 1].
@@ -53,12 +57,13 @@ pub struct Quantile {
     pub upper: f64,
     /// (n − 1) · probability − ⌊(n − 1) · probability⌋.
     pub fraction: f64,
-    /// Interpolated as numpy's `linear`; half way it is the mean of the two. NaN between −∞ and ∞.
+    /// The quantile, interpolated like NumPy's `linear` method. Halfway between the two it is their mean. It is NaN
+    /// between −∞ and ∞.
     #[serde(with = "wide_float")]
     pub value: f64,
 }
 
-/// numpy's `_lerp`, and at one half the mean, which is how a median is defined.
+/// Interpolates like NumPy's `_lerp`, except that a fraction of 0.5 gives the mean, as in the definition of the median.
 fn interpolate(lower: f64, upper: f64, fraction: f64) -> f64 {
     if lower == upper {
         lower
@@ -72,14 +77,14 @@ fn interpolate(lower: f64, upper: f64, fraction: f64) -> f64 {
     }
 }
 
-/// A wanted order statistic: keys with this prefix hold it, at this rank among them.
+/// A requested order statistic, located as a key prefix and a rank among the keys with that prefix.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Target {
     prefix: u64,
     rank: u64,
 }
 
-/// One column's progress: two targets per probability.
+/// The search state of one column, with two targets per probability.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct Search {
     values: u64,
@@ -89,19 +94,19 @@ struct Search {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct State {
-    /// Leading bits of the keys that are known.
+    /// The number of leading key bits that have been resolved.
     depth: u32,
     columns: PerColumn<Search>,
 }
 
-/// Prefixes of `depth` bits whose keys are counted, ascending, per column; `None`: every key.
+/// The step input: for each column, the ascending `depth`-bit prefixes whose keys are counted. `None` counts every key.
 #[derive(Debug, Serialize, Deserialize)]
 struct Message {
     depth: u32,
     prefixes: Option<Vec<Vec<u64>>>,
 }
 
-/// Keys by their prefix of depth + step bits.
+/// A histogram of one column's keys by their leading `depth + step_bits(depth)` bits.
 #[derive(Debug, Serialize, Deserialize)]
 struct Part {
     missing: u64,
@@ -115,7 +120,7 @@ impl Merge for Part {
     }
 }
 
-/// Counts values below the given prefixes, densely: a few thousand cells a prefix.
+/// Counts the values whose keys start with one of `prefixes`, using a dense array of buckets per prefix.
 fn count(values: &[f64], depth: u32, prefixes: &[u64]) -> Part {
     let bits = step_bits(depth);
     let mask = (1u64 << bits) - 1;
@@ -148,21 +153,21 @@ struct Quantiles {
     names: Vec<String>,
 }
 
-/// Rank below a probability, and what is left of it.
+/// Returns the integer rank at or below a probability, and the fractional remainder.
 fn rank(values: u64, probability: f64) -> (u64, f64) {
     let position = (values - 1) as f64 * probability;
     let floor = position.floor();
     (floor as u64, position - floor)
 }
 
-/// A quantile of so many values (not 0), each found by its rank.
+/// Returns an interpolated quantile of `values` values, which must not be 0. `at` returns the value with a given rank.
 pub(super) fn interpolated(values: u64, probability: f64, at: impl Fn(u64) -> f64) -> f64 {
     let (lower, fraction) = rank(values, probability);
     interpolate(at(lower), at((lower + 1).min(values - 1)), fraction)
 }
 
 impl Quantiles {
-    /// Ranks wanted of a column, after the first step has counted its values.
+    /// Computes the target ranks of a column, after the first step has counted its values.
     fn search(&self, part: &Part) -> Search {
         let values = part.cells.iter().map(|(_, n)| n).sum();
         let mut targets = Vec::new();
@@ -186,7 +191,7 @@ impl Quantiles {
     }
 }
 
-/// Moves a target into the cell that holds its rank.
+/// Extends the prefix of a target to the bucket that contains its rank.
 fn descend(target: &mut Target, cells: &Runs<u64, u64>, bits: u32) {
     let start = cells.partition_point(|(cell, _)| cell >> bits < target.prefix);
     for (cell, count) in &cells[start..] {
@@ -254,11 +259,12 @@ impl Algorithm for Quantiles {
     }
 }
 
-/// `quantiles` with its parameters checked: `probabilities` (each in [0, 1]), `segment` (default all).
+/// Validates the parameters and builds the `quantiles` program. The parameters are `probabilities` (each in [0, 1]) and
+/// `segment` (default: all rows).
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     let params: Params = params(spec)?;
     if let Some(wrong) = params.probabilities.iter().find(|p| !(0.0..=1.0).contains(*p)) {
-        let message = format!("{wrong} is not a probability, give numbers from 0 to 1");
+        let message = format!("{wrong} is not a probability; use numbers from 0 to 1");
         return Err(LearnError::param("probabilities", message));
     }
     Ok(Box::new(Erased(Quantiles { params, names: names(spec) })))

@@ -1,5 +1,10 @@
-//! `relations`: what is needed to test whether columns say anything of the target. Of numbers with classes: count, mean and
-//! deviations in each class; of numbers with a number: their products; of categories: rows by value and class, or the targets of each value.
+//! Feature-target association: the `relations` pass collects the statistics for univariate tests (chi-squared, ANOVA,
+//! mutual information).
+//!
+//! * Numeric column, class target: the count, mean and squared deviations in each class.
+//! * Numeric column, numeric target: the sums of squares and cross products.
+//! * Categorical column, class target: the contingency table.
+//! * Categorical column, numeric target: the target moments of each category.
 
 use std::ops::AddAssign;
 
@@ -13,38 +18,39 @@ use crate::math::ln;
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{Column, EncodedShard};
 
-/// The result of `relations`: every column in schema order. Empty if no row trains.
+/// The result of `relations`, with every column in schema order. Empty if there are no training rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RelationsOutput {
     /// A relation for each column.
     pub columns: Vec<(String, Relation)>,
 }
 
-/// How a column and the target stand to each other.
+/// The sufficient statistics of the association between a column and the target.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Relation {
-    /// Numbers, by the number of the target's class; the weight is the count of rows. Rows without a value count nowhere.
+    /// The moments of a numeric column in each target class. Weights are row counts, and missing values are skipped.
     ByClass(Vec<Tally>),
-    /// Numbers beside numbers.
+    /// The joint moments of a numeric column and a numeric target.
     Joint(Joint),
-    /// Rows of each value by class. Missing values are one more value, the first.
+    /// The contingency table of categories by class. Missing values, if any, form the first category.
     Table(Vec<Vec<u64>>),
-    /// Targets of the rows of each value.
+    /// The moments of a numeric target in each category.
     Grouped(Vec<Tally>),
 }
 
-/// What a test says of a column.
+/// The result of a statistical test.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Tested {
-    /// The statistic: χ² or F.
+    /// The test statistic, such as χ² or F.
     pub score: f64,
-    /// The probability of one as large where column and target have nothing to do with each other.
+    /// The p-value under the null hypothesis, such as independence of the column and the target.
     pub p: f64,
 }
 
 impl Relation {
-    /// Pearson's χ² of a table, the F of an analysis of variance, or that of a line through two numbers.
+    /// Runs the test that suits this relation: Pearson's χ² test, a one-way ANOVA, or the F-test of a simple linear
+    /// regression.
     pub fn test(&self) -> Tested {
         match self {
             Relation::Table(rows) => chi_squared(rows),
@@ -58,8 +64,11 @@ impl Relation {
         }
     }
 
-    /// How much of the target the column explains, 0 to 1: of its variance, or of categories and classes the share of the classes'
-    /// entropy (Theil's U). Of numbers and classes it is the share of the number's variance that lies between them.
+    /// Returns the strength of the association, from 0 to 1.
+    ///
+    /// For a numeric target, this is the fraction of its variance that the column explains. For a contingency table, it
+    /// is the explained fraction of the class entropy (Theil's U). For a numeric column and a class target, it is the
+    /// fraction of the column's variance that lies between the classes.
     pub fn explains(&self) -> f64 {
         let share = match self {
             Relation::Table(rows) => {
@@ -77,7 +86,7 @@ impl Relation {
         if share.is_finite() { share.clamp(0.0, 1.0) } else { 0.0 }
     }
 
-    /// Mutual information of a table in nats; `None` for other relations.
+    /// Returns the mutual information of a contingency table in nats, or `None` for other relations.
     pub fn information(&self) -> Option<f64> {
         let Relation::Table(rows) = self else { return None };
         let (total, by_row, by_class) = margins(rows);
@@ -92,7 +101,7 @@ impl Relation {
     }
 }
 
-/// Rows in all, by value and by class.
+/// Returns the grand total, the totals by category and the totals by class.
 fn margins(rows: &[Vec<u64>]) -> (f64, Vec<f64>, Vec<f64>) {
     let by_row: Vec<f64> = rows.iter().map(|cells| cells.iter().sum::<u64>() as f64).collect();
     let classes = rows.first().map_or(0, Vec::len);
@@ -114,7 +123,7 @@ fn chi_squared(rows: &[Vec<u64>]) -> Tested {
     Tested { score, p: if df == 0 { 1.0 } else { chi_squared_above(score, df as f64) } }
 }
 
-/// Between the groups and within them.
+/// Runs a one-way ANOVA F-test, which compares the variance between the groups with the variance within them.
 fn variance_ratio(groups: &[Tally]) -> Tested {
     let met: Vec<&Tally> = groups.iter().filter(|group| group.weight > 0.0).collect();
     let rows: f64 = met.iter().map(|group| group.weight).sum();
@@ -129,10 +138,10 @@ fn variance_ratio(groups: &[Tally]) -> Tested {
     Tested { score, p: f_above(score, df1, df2) }
 }
 
-/// Two numbers in the same rows.
+/// The means, sums of squares and cross product of two numeric columns.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Joint {
-    /// Rows.
+    /// The number of rows.
     pub rows: f64,
     /// Means of column and target.
     pub means: [f64; 2],
@@ -143,7 +152,7 @@ pub struct Joint {
 }
 
 impl AddAssign for Joint {
-    /// Chan, Golub and LeVeque (1979), for products too.
+    /// Merges with the formula of Chan, Golub and LeVeque (1979), extended to cross products.
     fn add_assign(&mut self, other: Self) {
         if self.rows == 0.0 {
             *self = other;
@@ -161,7 +170,7 @@ impl AddAssign for Joint {
     }
 }
 
-/// Rows of a value by class, or its targets.
+/// The statistics of one category: its row count per class, or the moments of its targets.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Cell {
     Classes(Vec<u64>),
@@ -188,14 +197,14 @@ enum Part {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Params {
-    /// Most values of a column of categories.
+    /// The maximum number of distinct values in a categorical column.
     limit: u64,
 }
 
 struct Relations {
     limit: usize,
     names: Vec<String>,
-    /// Number of classes; 0: the target is a number.
+    /// The number of classes, or 0 for a numeric target.
     classes: usize,
 }
 
@@ -228,7 +237,7 @@ impl Relations {
     fn values(&self, codes: &[u32], values: &[Box<[u8]>], target: &[f64]) -> Part {
         let mut all: Vec<Option<Cell>> = vec![None; values.len() + 1];
         for (code, y) in codes.iter().zip(target) {
-            // The last place is that of missing values.
+            // The last slot is for missing values.
             let at = (*code as usize).min(values.len());
             match &mut all[at] {
                 Some(cell) => match (cell, self.classes) {
@@ -327,7 +336,8 @@ impl SinglePass for Relations {
     }
 }
 
-/// `relations` over the training rows, with its parameter checked: `limit`, most values of a column of categories.
+/// Validates the parameters and builds the `relations` pass over the training rows. `limit` is the maximum number of
+/// distinct values in a categorical column.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     let Params { limit } = params(spec)?;
     Ok(Box::new(Erased(Once(Relations { limit: limit as usize, names: names(spec), classes: spec.schema.classes.len() }))))

@@ -1,5 +1,7 @@
-//! Sorted runs: (key, value) with ascending, distinct keys. The sparse form of histograms, vocabularies and
-//! ranges of keys; merging two adds the values of equal keys, the left one first.
+//! Sorted runs: lists of (key, value) pairs with distinct keys in ascending order.
+//!
+//! They are the sparse representation of histograms, vocabularies and key ranges. Merging two runs adds the values of
+//! equal keys, with the left value first.
 
 use std::cmp::Ordering;
 use std::ops::AddAssign;
@@ -7,7 +9,7 @@ use std::ops::AddAssign;
 /// (key, value) pairs with ascending, distinct keys.
 pub(crate) type Runs<K, V> = Vec<(K, V)>;
 
-/// Takes `right` into `left`.
+/// Merges `right` into `left`, adding the values of equal keys.
 pub(crate) fn merge_runs<K: Ord, V: AddAssign>(left: &mut Runs<K, V>, right: Runs<K, V>) {
     if left.last().zip(right.first()).is_none_or(|(l, r)| l.0 < r.0) {
         left.extend(right);
@@ -32,7 +34,7 @@ pub(crate) fn merge_runs<K: Ord, V: AddAssign>(left: &mut Runs<K, V>, right: Run
     *left = out;
 }
 
-/// Runs of pairs that are sorted by key: values of equal keys are added in their order.
+/// Builds runs from pairs that are sorted by key. The values of equal keys are added in order.
 pub(crate) fn runs_of_sorted<K: Eq, V: AddAssign>(sorted: impl IntoIterator<Item = (K, V)>) -> Runs<K, V> {
     let mut out: Runs<K, V> = Vec::new();
     for (key, value) in sorted {

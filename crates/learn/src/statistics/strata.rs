@@ -1,5 +1,7 @@
-//! `strata`: where a split that is to take the same share of every class has to cut the rows of each. Rows are drawn into cells by a salted
-//! hash of their id; a cut is the cell at which the rows before it come closest to their share.
+//! Stratified splitting: the `strata` pass finds the cut points at which every class is split in the same proportions.
+//!
+//! Rows are assigned to buckets by a salted hash of their row id. For each class and proportion, the cut is the bucket
+//! boundary at which the number of preceding rows is closest to that proportion.
 
 use std::ops::AddAssign;
 
@@ -12,20 +14,20 @@ use crate::philox::Stream;
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{Column, EncodedShard};
 
-/// Bits of a row's draw that say its cell.
+/// The number of hash bits that select a row's bucket.
 const CELL_BITS: u32 = 14;
 
-/// Draws rows into cells, each as likely as another.
+/// Assigns rows to buckets uniformly at random.
 #[derive(Debug, Clone, Copy)]
 pub struct Cells(Stream);
 
 impl Cells {
-    /// Those of a seed.
+    /// Creates the assignment for a seed.
     pub fn new(seed: u64) -> Self {
         Self(Stream::new(seed, "split", 0, 0))
     }
 
-    /// Cell of a row, from 0 to 2^14 − 1.
+    /// Returns the bucket of a row, from 0 to 2^14 − 1.
     pub fn of(&self, row_id: u128) -> u32 {
         (self.0.bits(row_id) >> (u64::BITS - CELL_BITS)) as u32
     }
@@ -34,24 +36,24 @@ impl Cells {
 /// The result of `strata`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct StrataOutput {
-    /// Rows without a class.
+    /// The number of rows whose class is null.
     pub nulls: u64,
     /// The classes in bytewise order.
     pub classes: Vec<Stratum>,
 }
 
-/// A class and how it is cut.
+/// One class and its cut points.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Stratum {
-    /// Its value.
+    /// The value of the class.
     pub value: VocabularyValue,
-    /// How many rows it has.
+    /// The number of rows in the class.
     pub rows: u64,
-    /// The first cell behind each share, in the order of the shares.
+    /// For each requested proportion, the first bucket after the cut.
     pub cuts: Vec<u32>,
 }
 
-/// Rows of a class by cell.
+/// The row counts of one class by bucket.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Drawn(Runs<u32, u64>);
 
@@ -64,7 +66,7 @@ impl AddAssign for Drawn {
 #[derive(Serialize, Deserialize)]
 struct Part {
     nulls: u64,
-    /// One more than there may be, at most: that is enough for an error.
+    /// The maximum number of classes to retain. It is one more than the limit, which suffices to detect the error.
     most: usize,
     classes: Runs<Vec<u8>, Drawn>,
 }
@@ -81,15 +83,15 @@ impl Merge for Part {
 #[serde(deny_unknown_fields)]
 struct Params {
     seed: u64,
-    /// Ascending shares of the rows.
+    /// The cumulative proportions at which to cut, in ascending order.
     shares: Vec<f64>,
-    /// Most classes.
+    /// The maximum number of classes.
     limit: u64,
 }
 
 struct Strata(Params);
 
-/// The cell before which the number of rows is closest to a share of them; of equals the first.
+/// Returns the bucket before which the row count is closest to `share` of `rows`. Ties go to the first.
 fn cut(drawn: &Runs<u32, u64>, rows: u64, share: f64) -> u32 {
     let wanted = share * rows as f64;
     let (mut before, mut best) = (0, (wanted, 0));
@@ -138,7 +140,7 @@ impl SinglePass for Strata {
         let Part { nulls, classes, .. } = total.unwrap_or(Part { nulls: 0, most: 0, classes: Vec::new() });
         if classes.len() as u64 > *limit {
             let message =
-                format!("the column of a stratified split has more than {limit} values; name one of classes: `split.column`");
+                format!("the column of a stratified split has more than {limit} distinct values; set `split.column` to a column of classes");
             return Err(LearnError::Data(message));
         }
         let stratum = |(value, Drawn(drawn)): (Vec<u8>, Drawn)| {
@@ -149,7 +151,8 @@ impl SinglePass for Strata {
     }
 }
 
-/// `strata` with its parameters checked: `seed`, `shares` (ascending), `limit` (most classes).
+/// Validates the parameters and builds the `strata` pass. The parameters are `seed`, `shares` (ascending cumulative
+/// proportions) and `limit` (the maximum number of classes).
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     Ok(Box::new(Erased(Once(Strata(params(spec)?)))))
 }
@@ -162,6 +165,6 @@ mod tests {
     fn a_cut_is_as_close_as_cells_allow() {
         let one_each: Runs<u32, u64> = [3, 5, 9, 12, 40].map(|cell| (cell, 1)).into();
         assert_eq!([0.0, 0.2, 0.4, 0.9, 1.0].map(|share| cut(&one_each, 5, share)), [0, 4, 6, 13, 41]);
-        assert_eq!(cut(&vec![(7, 10)], 10, 0.2), 0, "rows of one cell stay together");
+        assert_eq!(cut(&vec![(7, 10)], 10, 0.2), 0, "rows of one bucket stay together");
     }
 }

@@ -1,5 +1,8 @@
-//! `target_summary`: what must be known of a numeric target and of the weights before anything is fitted:
-//! missing and infinite values, range, mean, classes 0 and 1, and the sum of weights, per segment.
+//! Target summary: the `target_summary` pass collects the statistics needed to validate a numeric target and the row
+//! weights before fitting.
+//!
+//! For each data split, it reports the missing and infinite values, the range, the mean, the counts of classes 0 and 1,
+//! and the sum of the weights.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +18,11 @@ use crate::shard::{EncodedShard, Segment, Shared};
 /// The result of `target_summary`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TargetSummaryOutput {
-    /// By segment name; segments without rows are absent.
+    /// The summary of each data split. Splits without rows are absent.
     pub segments: BTreeMap<String, TargetSummary>,
 }
 
-/// Target and weights of one segment.
+/// The target and weight statistics of one data split.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TargetSummary {
     /// Number of rows.
@@ -40,7 +43,7 @@ pub struct TargetSummary {
     pub zeros: u64,
     /// Rows whose target is 1.
     pub ones: u64,
-    /// Sum of the weights (the number of rows where there are none), of usable weights only.
+    /// The sum of the finite weights, or the number of rows if there is no weight column.
     pub weight_sum: f64,
     /// Rows whose weight is below 0.
     pub negative_weights: u64,
@@ -146,7 +149,7 @@ impl SinglePass for Summary {
     }
 }
 
-/// `target_summary` with its parameters checked: none.
+/// Builds the `target_summary` pass, which accepts no parameters.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     let Params {} = params(spec)?;
     Ok(Box::new(Erased(Once(Summary))))

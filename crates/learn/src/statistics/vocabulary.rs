@@ -1,5 +1,7 @@
-//! `vocabulary`: the distinct values of every bytes column with their counts, in bytewise order, and its nulls.
-//! A column with more distinct values than the limit is an error that names the remedies.
+//! Category vocabularies: the `vocabulary` pass returns the distinct values of every string column in byte order, with
+//! their counts and the null count.
+//!
+//! A column with more distinct values than the limit gives an error that suggests fixes.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,10 +10,10 @@ use crate::algorithm::{LearnError, Merge};
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{Column, EncodedShard};
 
-/// Distinct values allowed where `limit` is not given.
+/// The default of `limit`, the maximum number of distinct values.
 pub const DEFAULT_LIMIT: u64 = 100_000;
 
-/// The result of `vocabulary`: every bytes column in schema order. Empty if there were no rows.
+/// The result of `vocabulary`, with every string column in schema order. Empty if there were no rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct VocabularyOutput {
     /// A vocabulary per column.
@@ -23,7 +25,7 @@ pub struct VocabularyOutput {
 pub struct ColumnVocabulary {
     /// Column name.
     pub name: String,
-    /// Rows looked at.
+    /// The number of rows scanned.
     pub rows: u64,
     /// Rows with null.
     pub nulls: u64,
@@ -36,15 +38,17 @@ pub struct ColumnVocabulary {
 pub struct VocabularyEntry {
     /// The value.
     pub value: VocabularyValue,
-    /// Rows that have it.
+    /// The number of rows with this value.
     pub count: u64,
 }
 
-/// The bytes of a value: a string in JSON where they are UTF-8, else `{"hex": "…"}`, so nothing is lost.
+/// The bytes of a value. In JSON it is a string if it is valid UTF-8, and `{"hex": "…"}` otherwise, so that no
+/// information is lost.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "Written", try_from = "Written")]
 pub struct VocabularyValue(pub Vec<u8>);
 
+/// The JSON form of a [`VocabularyValue`].
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum Written {
@@ -71,18 +75,19 @@ impl TryFrom<Written> for VocabularyValue {
                 let digit = |c: u8| char::from(c).to_digit(16).map(|d| d as u8);
                 let pairs = hex.as_bytes().chunks(2);
                 let bytes = pairs.map(|p| Some(digit(p[0])? << 4 | digit(*p.get(1)?)?)).collect::<Option<_>>();
-                bytes.map(Self).ok_or_else(|| format!("`{hex}` is not base 16"))
+                bytes.map(Self).ok_or_else(|| format!("`{hex}` is not valid hexadecimal"))
             }
         }
     }
 }
 
-/// What is known of one column. Past the limit values are dropped, so that a partial stays bounded.
+/// The partial result of one column. Once the limit is exceeded, the values are dropped to keep its size bounded.
 #[derive(Serialize, Deserialize)]
 struct Part {
     rows: u64,
     nulls: u64,
     limit: u64,
+    /// True if the column has more than `limit` distinct values.
     over: bool,
     values: Runs<Vec<u8>, u64>,
 }
@@ -173,8 +178,12 @@ impl SinglePass for Vocabulary {
     }
 }
 
-/// `vocabulary` with its parameters checked: `segment` (default all), `limit` (distinct values, default 100,000),
-/// `advice` (what to do where there are more), `only_few` (a column with more is no error, and has no values).
+/// Validates the parameters and builds the `vocabulary` pass.
+///
+/// * `segment`: the data split to scan. Defaults to all rows.
+/// * `limit`: the maximum number of distinct values. Defaults to 100,000.
+/// * `advice`: the fix to suggest if a column exceeds the limit.
+/// * `only_few`: if true, a column that exceeds the limit gets an empty vocabulary instead of an error.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     Ok(Box::new(Erased(Once(Vocabulary { params: params(spec)?, names: names(spec) }))))
 }

@@ -1,5 +1,7 @@
-//! `words`: the terms of every bytes column, with the number of texts that have them and how often they stand there. What is
-//! asked for is chosen here, so that a result is no larger than a vocabulary that is used.
+//! Term vocabularies for text features: the `words` pass counts the document frequency and total frequency of the terms
+//! in each string column.
+//!
+//! The frequency limits are applied here, so that the result is no larger than the vocabulary that is actually used.
 
 use std::ops::AddAssign;
 
@@ -12,10 +14,10 @@ use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{Column, EncodedShard};
 use crate::text::{Analysis, Analyzer};
 
-/// Different terms of a column that are counted; more take too much memory.
+/// The maximum number of distinct terms that are counted per column, which bounds memory use.
 const MOST_COUNTED: usize = 5_000_000;
 
-/// The result of `words`: every bytes column in schema order. Empty if there were no rows.
+/// The result of `words`, with every string column in schema order. Empty if there were no rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct WordsOutput {
     /// The terms of each column.
@@ -27,27 +29,28 @@ pub struct WordsOutput {
 pub struct ColumnWords {
     /// Column name.
     pub name: String,
-    /// Rows with a text.
+    /// The number of documents, that is, rows in which the column is not null.
     pub texts: u64,
-    /// The chosen terms, bytewise ascending, with the number of texts that have them.
+    /// The selected terms in byte order, with their document frequencies.
     pub terms: Vec<(String, u64)>,
 }
 
-/// Which terms are asked for.
+/// The rules for selecting vocabulary terms, as in scikit-learn's `CountVectorizer`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Chosen {
-    /// How they are found.
+    /// The tokenization settings.
     pub analysis: Analysis,
-    /// Fewest texts that have a term.
+    /// The minimum number of documents that must contain a term (`min_df`).
     pub least_texts: u64,
-    /// Largest share of the texts that have a term.
+    /// The maximum fraction of the documents that may contain a term (`max_df`).
     pub most_share: f64,
-    /// Most terms: those that stand there most often, of equals the first in bytewise order.
+    /// The maximum vocabulary size (`max_features`). The most frequent terms are retained, with ties broken by byte
+    /// order.
     pub most_terms: u64,
 }
 
-/// What is known of a term.
+/// The number of documents that contain a term, and its total number of occurrences.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 struct Seen {
     texts: u64,
@@ -61,7 +64,7 @@ impl AddAssign for Seen {
     }
 }
 
-/// What is known of one column. Past the limit terms are dropped, so that a partial stays bounded.
+/// The partial result of one column. Once the limit is exceeded, the terms are dropped to keep its size bounded.
 #[derive(Serialize, Deserialize)]
 struct Part {
     texts: u64,
@@ -77,7 +80,8 @@ impl Part {
                 *rows += 1;
             }
         }
-        // The last text that has a term, by its place from 1 on: a text counts once.
+        // For each term, the 1-based index of the last document that contained it, so that a document is counted only
+        // once.
         let mut seen: Vec<(usize, Seen)> = Vec::new();
         let mut known = Lexicon::default();
         let of_rows = values.iter().zip(&rows).enumerate().filter(|(_, (_, rows))| **rows > 0);
@@ -125,7 +129,7 @@ impl Words {
     fn column(&self, name: &str, part: Part) -> Result<ColumnWords, LearnError> {
         if part.over {
             return Err(LearnError::Data(format!(
-                "column `{name}` has more than {MOST_COUNTED} different terms: take shorter ones (`ngrams`), or `hash_words`, which learns no vocabulary"
+                "column `{name}` has more than {MOST_COUNTED} distinct terms: reduce `ngrams`, or use `hash_words`, which needs no vocabulary"
             )));
         }
         let Chosen { least_texts, most_share, most_terms, .. } = &self.chosen;
@@ -162,7 +166,7 @@ impl SinglePass for Words {
     }
 }
 
-/// `words` over the training rows, with its parameters checked: those of [`Chosen`].
+/// Validates the parameters (see [`TermSelection`]) and builds the `words` pass over the training rows.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     let chosen: Chosen = params(spec)?;
     let analyzer = Analyzer::new(&chosen.analysis).map_err(|e| LearnError::param("analysis", e))?;

@@ -1,35 +1,38 @@
-//! Best-first growth that looks ahead: which splits are taken as things stand, and about which others a step asks
-//! beforehand.
+//! Leaf-wise (best-first) tree growth with speculative lookahead.
 //!
-//! The best split of all leaves is taken, one after the other, until one comes up whose children nobody has asked about.
-//! A node comes up after all those that gain more than the least gain on its way from the root; its place in that
-//! order says how likely it is to be taken, and whether anything can be taken after it.
+//! Leaf-wise growth repeatedly commits the leaf split with the highest gain. It must pause when the children of that
+//! split have not been evaluated yet. To save steps, this module also selects other promising leaves to split
+//! speculatively.
+//!
+//! A node's priority is the minimum gain on its path from the root, because it cannot be split before its ancestors.
+//! Its position in that order tells how likely it is to be committed, and whether the leaf budget allows splits below
+//! it.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-/// Part of the gain of the split that is waited for from which others are split beforehand.
+/// Other leaves are split speculatively if their gain is at least this fraction of the best pending gain.
 const NEAR: f64 = 0.5;
 
-/// A node as the order sees it.
+/// The properties of a node that determine the split order.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Node {
-    /// What its split gains; `None` where there is none.
+    /// The gain of the node's best split, or `None` if it has none.
     pub gain: Option<f64>,
-    /// Its split's number, once it is split: its children are the nodes `2 split + 1` and `2 split + 2`.
+    /// The index of its split, once it is applied. The children are nodes `2 * split + 1` and `2 * split + 2`.
     pub split: Option<u32>,
 }
 
-/// A node that is split now.
+/// A node to split in this step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Chosen {
-    /// The node.
+    /// The node index.
     pub node: u32,
-    /// Whether its children may be split in their turn.
+    /// Whether the leaf budget allows splitting its children.
     pub goes_on: bool,
 }
 
-/// A leaf that may be split: more gain comes first, then a lower number.
+/// A splittable leaf, ordered by higher gain and then by lower node index.
 #[derive(Debug, Clone, Copy)]
 struct Open {
     gain: f64,
@@ -56,8 +59,8 @@ impl PartialEq for Open {
 
 impl Eq for Open {}
 
-/// The splits that are taken, up to `most`, in their order; and the nodes that are split next, ascending: none if all is
-/// taken that can be.
+/// Returns the committed splits in best-first order (at most `max_splits`), and the nodes to split next in ascending
+/// order. The second list is empty when the tree is complete.
 pub(super) fn look(nodes: &[Node], most: usize) -> (Vec<u32>, Vec<Chosen>) {
     let open = |node: u32| Some(Open { gain: nodes.get(node as usize)?.gain?, node });
     let mut leaves: BinaryHeap<Open> = open(0).into_iter().collect();
@@ -77,7 +80,8 @@ pub(super) fn look(nodes: &[Node], most: usize) -> (Vec<u32>, Vec<Chosen>) {
     (taken, chosen)
 }
 
-/// The nodes without children that come up among the next `room`, as far as is known now, and gain enough.
+/// Returns the unsplit nodes that are among the next `remaining` in the currently known order and whose priority is at
+/// least `min_gain`.
 fn choose(nodes: &[Node], leaves: &BinaryHeap<Open>, floor: f64, room: usize) -> Vec<Chosen> {
     let mut order = Vec::new();
     let mut way: Vec<Open> = leaves.iter().copied().collect();
@@ -85,7 +89,7 @@ fn choose(nodes: &[Node], leaves: &BinaryHeap<Open>, floor: f64, room: usize) ->
         order.push(open);
         let children = nodes[open.node as usize].split.map_or([0; 2], |split| [2 * split + 1, 2 * split + 2]);
         for child in children.into_iter().filter(|child| *child > 0) {
-            // A child comes up with its parent's gain where its own is larger.
+            // A child cannot be split before its parent, so cap its priority at the parent's.
             way.extend(nodes[child as usize].gain.map(|gain| Open { gain: gain.min(open.gain), node: child }));
         }
     }
@@ -101,7 +105,8 @@ fn choose(nodes: &[Node], leaves: &BinaryHeap<Open>, floor: f64, room: usize) ->
 mod tests {
     use super::*;
 
-    /// Grows a tree whose gains are known in full, heap-numbered: node `i` has children `2i + 1` and `2i + 2`.
+    /// Grows a tree whose gains are all known, and returns the committed gains and the number of steps. Node `i` has
+    /// children `2i + 1` and `2i + 2`.
     fn grow(gains: &[f64], most: usize) -> (Vec<f64>, usize) {
         let (mut nodes, mut places) = (vec![Node { gain: Some(gains[0]), split: None }], vec![0]);
         let (mut splits, mut steps) = (Vec::new(), 0);
@@ -124,7 +129,7 @@ mod tests {
         }
     }
 
-    /// The same without looking ahead.
+    /// Reference implementation: best-first growth without lookahead.
     fn plainly(gains: &[f64], most: usize) -> Vec<f64> {
         let (mut open, mut taken) = (vec![0], Vec::new());
         while taken.len() < most && !open.is_empty() {

@@ -1,5 +1,7 @@
-//! Trees that grow side by side: those of a round of many classes, or some of a forest. A step asks about all of them
-//! at once, so that they take the steps of one tree; limits decide how many steps there are, and never a tree.
+//! Batched tree growth: the trees of one multiclass round, or several trees of a forest, grow in parallel.
+//!
+//! Each step requests histograms for all trees of the batch, so the batch ideally takes as many steps as a single tree.
+//! The limits affect the number of steps but never the resulting trees.
 
 use std::ops::Range;
 
@@ -20,19 +22,19 @@ use super::ranges::{Owner, Question, Rules, ranges};
 use super::remote::RemoteOwners;
 use super::split::Scale;
 
-/// What a step may cost.
+/// Limits on the memory and message size of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Most trees side by side: a worker keeps the rows of each by node.
+    /// The maximum number of trees per batch. A worker stores a row partition for each.
     pub trees: usize,
-    /// Most leaves that they may have together: every step says their splits again.
+    /// The maximum total number of leaves per batch. Every step resends the trees' splits.
     pub leaves: u64,
-    /// Most cells of the histograms of a step, if it asks for more than one: 8 bytes each in an accumulator, 24 in one
-    /// that took many rows, at most 16 in a message.
+    /// The maximum number of histogram cells per step, although one node query is always allowed. A cell takes 8 bytes
+    /// in an accumulator, 24 once many rows were added, and at most 16 when serialized.
     pub cells: usize,
-    /// Most cells that are kept of nodes whose children are still to be asked about, 8 or 16 bytes each.
+    /// The maximum number of cells cached for histogram subtraction, at 8 or 16 bytes each.
     pub kept: usize,
-    /// Features of a range: a step's histograms are of one range.
+    /// The number of features per range. Each step builds histograms for one range.
     pub range: usize,
 }
 
@@ -43,22 +45,23 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// How many trees with so many leaves grow side by side.
+    /// Returns the batch size for trees with `leaves` leaves.
     pub fn trees_of(&self, leaves: u64) -> usize {
         let by_leaves = usize::try_from(self.leaves / leaves.max(1)).unwrap_or(usize::MAX);
         by_leaves.min(self.trees).max(1)
     }
 }
 
-/// Trees under way.
+/// A batch of trees that are being grown.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Batch {
     trees: Vec<Growing>,
-    /// The range of features that is asked about.
+    /// The index of the current feature range.
     range: u32,
-    /// How many questions of each tree are asked, from the second range on.
+    /// The number of node queries in progress for each tree. It is fixed after the first feature range.
     window: Vec<u32>,
-    /// A range each. They can be lost: then questions ask for more.
+    /// One split finder per feature range. They only hold caches, so losing them just means that more histograms are
+    /// requested.
     #[serde(skip)]
     owners: Vec<Owner>,
     /// Replaces `owners` while workers search the splits.
@@ -67,7 +70,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Roots of trees, each with its units.
+    /// Creates a batch of root nodes from tree indices and gradient scales.
     pub fn new(trees: impl Iterator<Item = (u32, Scale)>) -> Self {
         let trees = trees.map(|(tree, scale)| Growing::new(tree, scale)).collect();
         Self { trees, range: 0, window: Vec::new(), owners: Vec::new(), remote: None }
@@ -78,7 +81,7 @@ impl Batch {
         &self.trees
     }
 
-    /// Returns the trees to a caller that answers their questions itself.
+    /// Returns the trees to a caller that searches their splits itself.
     pub(super) fn trees_mut(&mut self) -> &mut [Growing] {
         &mut self.trees
     }
@@ -88,22 +91,22 @@ impl Batch {
         self.trees.len()
     }
 
-    /// Whether there is no tree.
+    /// Returns whether the batch has no trees.
     pub fn is_empty(&self) -> bool {
         self.trees.is_empty()
     }
 
-    /// Whether all trees have all their splits.
+    /// Returns whether all trees have finished splitting.
     pub fn is_grown(&self) -> bool {
         self.trees.iter().all(|tree| tree.open() == 0)
     }
 
-    /// Whether no tree has a split.
+    /// Returns whether no tree has a split.
     pub fn is_bare(&self) -> bool {
         self.trees.iter().all(|tree| tree.splits.is_empty())
     }
 
-    /// Whether a tree has no split because of `min_data_per_group`.
+    /// Returns whether `min_data_per_group` prevented some tree from splitting its root.
     pub fn is_held_back(&self) -> bool {
         self.trees.iter().any(|tree| tree.splits.is_empty() && tree.is_held_back)
     }
@@ -130,13 +133,13 @@ impl Batch {
         self.remote.as_ref()
     }
 
-    /// Returns the questions of the next step, in the order of their histograms.
+    /// Returns the node queries of the next step, in the order of their histograms.
     pub(super) fn list_questions(&self, limits: &Limits, features: usize) -> impl Iterator<Item = Question> {
         let asked = self.window(limits, &self.range(limits, features));
         self.trees.iter().zip(asked).flat_map(|(tree, count)| (0..count as usize).map(move |at| tree.question(at)))
     }
 
-    /// What the next step asks of trees over so many features.
+    /// Returns the input of the next step: a histogram request, or a request for leaf sums once all trees are grown.
     pub fn message(&self, limits: &Limits, features: usize) -> Message {
         let part = |tree: &Growing, nodes| Part { tree: tree.tree, scale: tree.scale, splits: tree.splits.clone(), nodes };
         if self.is_grown() {
@@ -147,7 +150,7 @@ impl Batch {
         Message::Level { range: [range.start as u32, range.end as u32], parts: parts.collect() }
     }
 
-    /// The trees of which histograms are needed next, with the nodes.
+    /// Returns the trees and nodes whose histograms are needed next.
     fn asked(&self, limits: &Limits, features: usize) -> Vec<(&Growing, Vec<u32>)> {
         let range = self.range(limits, features);
         let asked = self.window(limits, &range);
@@ -162,7 +165,7 @@ impl Batch {
         ranges(features, limits.range).into_iter().nth(self.range as usize).unwrap_or(features..features)
     }
 
-    /// Returns the nodes whose histograms of the range are needed, and the cells that these count as.
+    /// Returns the nodes of a query that need histograms for `range`, and their cost in cells.
     fn needs(&self, question: &Question, range: &Range<usize>) -> (Vec<u32>, usize) {
         let all = question.nodes.iter().map(|open| open.node);
         if let Some(remote) = &self.remote {
@@ -174,8 +177,8 @@ impl Batch {
         (nodes, cells)
     }
 
-    /// How many questions of each tree are asked at once: as many as the limits have room for, at least one. The same
-    /// ones for every range.
+    /// Returns how many node queries of each tree go into the next step: as many as the cell limit allows, and at least
+    /// one in total. Every feature range uses the same queries.
     fn window(&self, limits: &Limits, range: &Range<usize>) -> Vec<u32> {
         if self.range > 0 {
             return self.window.clone();
@@ -199,11 +202,12 @@ impl Batch {
         self.trees.iter().map(&mut count).collect()
     }
 
-    /// Takes in the histograms of [`Batch::message`], in its order; after those of the last range takes splits. Goes on as
-    /// long as no histograms are needed.
+    /// Applies the histograms that [`TreeBatch::step_input`] requested, in the same order.
+    ///
+    /// Splits are chosen after the last feature range. Growth then continues until more histograms are needed.
     ///
     /// # Errors
-    /// The histograms are not those that were asked for.
+    /// Returns an error if the histograms do not match the request.
     pub fn take(&mut self, limits: &Limits, rules: Rules<'_>, histograms: Vec<Histogram>) -> Result<(), LearnError> {
         self.take_range(limits, rules, histograms)?;
         while !self.is_grown() && self.asked(limits, rules.bins.features.len()).is_empty() {
@@ -221,9 +225,9 @@ impl Batch {
             self.owners = all.iter().cloned().map(Owner::new).collect();
         }
         let Some(owner) = self.owners.get_mut(self.range as usize) else {
-            return Err(LearnError::Data("a tree is asked about features that there are not".into()));
+            return Err(LearnError::Data("the feature range of a histogram step is out of bounds".into()));
         };
-        let wrong = || LearnError::Data("histograms are of other nodes than the step asked for".into());
+        let wrong = || LearnError::Data("the histograms do not match the nodes that the step requested".into());
         if histograms.iter().any(|h| h.features() != range.len()) {
             return Err(wrong());
         }
@@ -251,7 +255,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Applies the answers of remote owners, in place of [`Batch::take`].
+    /// Applies the results of remote owners, in place of [`TreeBatch::apply_histograms`].
     pub(super) fn take_answers(
         &mut self,
         limits: &Limits,
@@ -260,7 +264,7 @@ impl Batch {
     ) -> Result<(), LearnError> {
         let range = self.range(limits, rules.bins.features.len());
         let asked = self.window(limits, &range);
-        let unexpected = || LearnError::Data("an owner answered about other trees than it was asked about".into());
+        let unexpected = || LearnError::Data("received split results for trees that were not requested".into());
         let remote = self.remote.as_mut().ok_or_else(unexpected)?;
         for OwnerAnswers { tree, placement, answers } in results {
             answers.iter().for_each(|answer| remote.record(tree, &range, placement, answer, rules.settings.together == 1));
@@ -270,7 +274,8 @@ impl Batch {
         Ok(())
     }
 
-    /// Moves on to the next range. After the last one, ends the questions that were asked.
+    /// Advances to the next feature range. After the last one, completes the node queries and trims the histogram
+    /// caches.
     fn close(&mut self, limits: &Limits, rules: Rules<'_>, asked: Vec<u32>) {
         if self.range as usize + 1 < ranges(rules.bins.features.len(), limits.range).len() {
             (self.range, self.window) = (self.range + 1, asked);
@@ -289,15 +294,16 @@ impl Batch {
         (self.range, self.window) = (0, Vec::new());
     }
 
-    /// The finished trees from the exact sums of their leaves, in the order of [`Batch::message`]; `unit` is what
-    /// their weights were multiplied with, `base` the scores before any tree.
+    /// Builds the finished trees from their leaf sums, given in the order of [`TreeBatch::step_input`].
+    ///
+    /// `weight_scale` is the factor that was applied to the sample weights, and `base` holds the base scores.
     ///
     /// # Errors
-    /// The sums are not one for each leaf, and class where a tree tells them apart.
+    /// Returns an error unless there is one sum per leaf, or per leaf and class for multiclass trees.
     pub fn finish(&self, settings: &Settings, base: &[f64], unit: f64, sums: &[LeafSum]) -> Result<Vec<Grown>, LearnError> {
         let leaves = self.count_leaves() * settings.together;
         if leaves != sums.len() {
-            return Err(LearnError::Data(format!("{} sums came for {leaves} leaves", sums.len())));
+            return Err(LearnError::Data(format!("received {} leaf sums for {leaves} leaves", sums.len())));
         }
         let mut rest = sums;
         let mut finish = |tree: &Growing| {

@@ -1,4 +1,5 @@
-//! How boosting begins: from the survey and a sample of rows to bins, weights of classes and scores.
+//! Boosting initialization: computes the bins, class weights and base scores from the dataset statistics and a row
+//! sample.
 
 use crate::algorithm::{LearnError, Progress};
 use crate::algorithms::scaling::ClassWeight;
@@ -12,23 +13,26 @@ use super::renewal::unit;
 use super::sample::{COLUMNS, Keys, chosen};
 use super::survey::Survey;
 
-/// A base of 40 binary digits: what a leaf adds to it can take it away again, so that a leaf of zeros predicts zero.
+/// Rounds a base score to 40 significant bits. A leaf value can then cancel it exactly, so a leaf whose targets are all
+/// zero predicts exactly zero.
 fn short(base: f64) -> f64 {
     const REST: u64 = 1 << 13;
     if base.is_finite() { f64::from_bits((base.to_bits() + REST / 2) & !(REST - 1)) } else { base }
 }
 
 impl Boosting {
-    /// Columns that the sample is of: numeric features.
+    /// Returns the numeric features, which are the ones sampled for binning.
     fn sampled(&self) -> Vec<u32> {
         let features = self.schema.features.iter().enumerate();
         features.filter(|(_, f)| matches!(f.kind, FeatureKind::Numeric { .. })).map(|(j, _)| j as u32).collect()
     }
 
+    /// Returns the columns that the next sampling step covers.
     pub(super) fn next_columns(&self, state: &State) -> Vec<u32> {
         self.sampled().into_iter().skip(state.numbers.len()).take(COLUMNS).collect()
     }
 
+    /// Samples the values of `columns` from the training rows of a shard.
     pub(super) fn sample(&self, shard: &EncodedShard, columns: &[u32], threshold: Option<u64>) -> Result<Partial, LearnError> {
         let rows = chosen(self.settings.seed, shard.index, shard.range(Segment::Train).len(), threshold);
         let of = |&column: &u32| {
@@ -36,13 +40,14 @@ impl Boosting {
             match shard.columns.get(column as usize) {
                 Some(Column::F32(x)) => rows.iter().for_each(|&row| keys.add(f64::from(x[row as usize]))),
                 Some(Column::F64(x)) => rows.iter().for_each(|&row| keys.add(x[row as usize])),
-                _ => return Err(LearnError::Data(format!("column {column} of shard {} is not of numbers", shard.index))),
+                _ => return Err(LearnError::Data(format!("column {column} of shard {} is not numeric", shard.index))),
             }
             Ok(keys)
         };
         Ok(Partial::Sample(columns.iter().map(of).collect::<Result<_, _>>()?))
     }
 
+    /// Validates and stores the dataset statistics.
     pub(super) fn take_survey(&self, state: &mut State, survey: Survey) -> Result<Progress, LearnError> {
         survey.check(&self.schema, self.objective)?;
         if self.settings.give_up_above.is_some() && survey.validation.value() <= 0.0 {
@@ -56,7 +61,7 @@ impl Boosting {
         self.begin_unless_asking(state)
     }
 
-    /// Bins and base are made when nothing is asked of the rows any more.
+    /// Computes the bins and base scores, unless more passes over the data are needed first.
     pub(super) fn begin_unless_asking(&self, state: &mut State) -> Result<Progress, LearnError> {
         // Sparse features have a sample of their own, which comes last.
         if state.search.is_none() && self.next_columns(state).is_empty() && !self.schema.is_sparse() {
@@ -78,15 +83,15 @@ impl Boosting {
     /// Stores the bins of the columns that the step sampled.
     pub(super) fn take_bins(&self, state: &mut State, bins: Vec<FeatureBins>) -> Result<Progress, LearnError> {
         if self.next_columns(state).len() != bins.len() {
-            return Err(LearnError::Data("a sample is of other columns than the step asked for".into()));
+            return Err(LearnError::Data("the bin sample does not match the columns that the step requested".into()));
         }
         state.numbers.extend(bins);
         self.begin_unless_asking(state)
     }
 
-    /// From survey and sample to bins and base score.
+    /// Assembles the bins of all numeric and categorical features, and completes the initialization.
     fn begin(&self, state: &mut State) -> Result<(), LearnError> {
-        let Some(survey) = &state.survey else { return Err(LearnError::Data("a sample came before the survey".into())) };
+        let Some(survey) = &state.survey else { return Err(LearnError::Data("received the bin sample before the dataset statistics".into())) };
         let mut sampled = std::mem::take(&mut state.numbers).into_iter();
         let (rare, mut bins, mut more) = (self.settings.regularization.cat_smooth, Bins::default(), Vec::new());
         for (j, (feature, slots)) in self.schema.features.iter().zip(&survey.slots).enumerate() {
@@ -102,16 +107,16 @@ impl Boosting {
         self.begin_with_bins(state, bins)
     }
 
-    /// Stores the bins, and computes the base score and the class weights from the survey.
+    /// Stores the bins, and computes the base scores and class weights from the dataset statistics.
     pub(super) fn begin_with_bins(&self, state: &mut State, bins: Bins) -> Result<(), LearnError> {
-        let Some(survey) = &state.survey else { return Err(LearnError::Data("a sample came before the survey".into())) };
+        let Some(survey) = &state.survey else { return Err(LearnError::Data("received the bin sample before the dataset statistics".into())) };
         let class_weight = self.class_factors(survey);
         let base = match state.quantile {
             Some(quantile) => vec![quantile],
             None => survey.base(self.objective, class_weight.as_deref()).into_iter().map(short).collect(),
         };
         if base.iter().any(|b| !b.is_finite()) {
-            return Err(LearnError::Data("targets overflow when they are summed: scale them down".into()));
+            return Err(LearnError::Data("the sum of the targets overflows: scale them down".into()));
         }
         let weight_unit = unit(match &class_weight {
             Some(factors) => survey.weighted(Some(factors)).iter().sum(),
@@ -134,14 +139,16 @@ impl Boosting {
     }
 }
 
-/// Most columns of a feature beside its first.
+/// The maximum number of extra bin columns per categorical feature.
 const MORE_COLUMNS: usize = 15;
-/// Part of the rows whose categories have bins of their own where all that are met cannot have them, as in LightGBM.
+/// The fraction of rows whose categories get their own bins when there are too many categories, as in LightGBM.
 const TOLD_APART: f64 = 0.99;
 
-/// The columns of a feature of categories: a bin a slot. Where there are too many slots for a column the most frequent
-/// ones have bins there and all others share its last one; further columns have bins for the next ones, each with all
-/// others beside the missing values, until most rows are told apart or what is left is rarer than `rare` rows.
+/// Returns the bin columns of a categorical feature, with one bin per category if they fit.
+///
+/// Otherwise, the most frequent categories get their own bins in the first column, and all others share its last bin.
+/// Extra columns hold the next most frequent categories, and treat all others as missing. Columns are added until
+/// `CATEGORY_COVERAGE` is reached or the remaining categories have fewer than `min_count` rows.
 fn category_columns(counts: &[u64], most: usize, rare: f64) -> Vec<FeatureBins> {
     if counts.len() <= most {
         return vec![FeatureBins::Categories { bins: (0..counts.len()).map(|i| i as u8).collect(), count: counts.len() as u16 }];
@@ -172,7 +179,7 @@ fn category_columns(counts: &[u64], most: usize, rare: f64) -> Vec<FeatureBins> 
 mod tests {
     use super::*;
 
-    /// Bins of each slot, column after column.
+    /// Returns, for each bin column, the bin of every category and the number of bins.
     fn columns(counts: &[u64], most: usize) -> Vec<(Vec<u8>, u16)> {
         let of = |column| match column {
             FeatureBins::Categories { bins, count } => (bins, count),
@@ -190,7 +197,8 @@ mod tests {
     fn many_categories_have_more_columns() {
         let counts = [20, 900, 30, 800, 25, 9, 700, 40];
         let first = (vec![2, 0, 2, 1, 2, 2, 2, 2], 3);
-        // The next three by their rows, then what is left that has ten rows; slot 5 is too rare.
+        // The next three most frequent categories, then the remaining ones with at least ten rows. Category 5 is too
+        // rare.
         let more = [(vec![3, 3, 0, 3, 3, 3, 1, 2], 3), (vec![0, 2, 2, 2, 1, 2, 2, 2], 2)];
         assert_eq!(columns(&counts, 3), [&[first][..], &more].concat());
     }

@@ -1,5 +1,7 @@
-//! Bins: what a value becomes before trees see it. A number goes to the bin that counts the edges below it, a
-//! category to the bin of its slot; a missing value has the bin after the last.
+//! Feature binning (quantization) for histogram-based trees.
+//!
+//! A number's bin is the count of bin edges below it. A category's bin comes from a lookup table. Missing values go to
+//! the bin after the last value bin.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,28 +13,30 @@ use crate::shard::Column;
 use super::CELLS;
 use super::sparse::columns::SparseColumns;
 
-/// Values that are binned side by side.
+/// The number of values binned at a time.
 const LANES: usize = 16;
 
-/// How every feature is binned: a column of bins each, in the schema's order. After them stand more columns of features
-/// that have more categories than a column has bins.
+/// The bin mappers of all features, like LightGBM's `BinMapper`s.
+///
+/// There is one bin column per feature, in schema order. They are followed by extra columns for categorical features
+/// that have more categories than one column has bins.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Bins {
-    /// The columns.
+    /// The bins of each column.
     pub features: Vec<FeatureBins>,
-    /// The features that the last columns belong to, ascending.
+    /// The feature that each extra column belongs to, in ascending order.
     pub more: Vec<u32>,
-    /// Present if the features are sparse. The columns are then some of their slots.
+    /// Present if the features are sparse. The columns are then a subset of the feature indices.
     pub sparse: Option<SparseColumns>,
 }
 
 impl Bins {
-    /// Number of features of the schema.
+    /// Returns the number of original features, not counting extra columns.
     pub fn sources(&self) -> usize {
         self.features.len() - self.more.len()
     }
 
-    /// Returns the feature that a column belongs to, or its slot if the features are sparse.
+    /// Returns the feature that a column belongs to, or its feature index if the features are sparse.
     pub fn source(&self, column: u32) -> u32 {
         if let Some(sparse) = &self.sparse {
             return sparse.slots[column as usize];
@@ -41,7 +45,7 @@ impl Bins {
         more.copied().unwrap_or(column)
     }
 
-    /// The columns of some features, ascending.
+    /// Returns the columns of the given sorted features, including their extra columns, in ascending order.
     pub fn columns_of(&self, features: Vec<u32>) -> Vec<u32> {
         let first = self.sources() as u32;
         let more = self.more.iter().zip(first..).filter(|(source, _)| features.binary_search(source).is_ok());
@@ -50,28 +54,30 @@ impl Bins {
     }
 }
 
-/// How a feature is binned.
+/// The mapping from the values of one column to bins.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum FeatureBins {
-    /// Ascending finite thresholds, at most 254: `x` goes to the number of edges below it, so that `x <= edges[b]`
-    /// holds for bins `0..=b`.
+    /// Numeric bins with at most 254 ascending, finite edges. The bin of `x` is the number of edges below it, so `x <=
+    /// edges[b]` holds for bins `0..=b`.
     Numeric {
-        /// The thresholds: f32 numbers, but for a column whose values these do not tell apart.
+        /// The bin edges. They are representable as `f32`, unless that is too coarse for the column's values.
         edges: Vec<f64>,
-        /// Where each bin's rows lie: the middle between its least and its largest value.
+        /// The center of each bin: the midpoint of its smallest and largest sampled value.
         places: Vec<f64>,
     },
-    /// A bin for every slot of the schema.
+    /// Categorical bins, as a lookup table over the schema's categories.
     Categories {
-        /// Bin of a slot; those that other columns of the feature tell apart may be where missing values are.
+        /// The bin of each category. Categories that another column of the feature handles may map to the missing-value
+        /// bin.
         bins: Vec<u8>,
-        /// Bins in use, without that of missing values.
+        /// The number of bins, excluding the missing-value bin.
         count: u16,
     },
 }
 
 impl FeatureBins {
-    /// Bins between thresholds of which nothing else is known: each lies in the middle, the outer ones at their thresholds.
+    /// Creates numeric bins from edges alone. The center of an inner bin is its midpoint, and that of an outer bin is
+    /// its edge.
     pub fn between(edges: Vec<f64>) -> Self {
         let end = |edge: Option<&f64>| edge.copied().unwrap_or_default();
         let inner = edges.windows(2).map(|pair| (pair[0] + pair[1]) * 0.5);
@@ -79,7 +85,7 @@ impl FeatureBins {
         Self::Numeric { places: places.collect(), edges }
     }
 
-    /// Bins of values.
+    /// Returns the number of bins, excluding the missing-value bin.
     pub fn count(&self) -> usize {
         match self {
             FeatureBins::Numeric { edges, .. } => edges.len() + 1,
@@ -87,50 +93,51 @@ impl FeatureBins {
         }
     }
 
-    /// The bin of missing values.
+    /// Returns the bin for missing values.
     pub fn missing(&self) -> u8 {
         self.count() as u8
     }
 
-    /// Whether bins have an order.
+    /// Returns whether the bins are numeric, and therefore ordered.
     pub fn is_numeric(&self) -> bool {
         matches!(self, FeatureBins::Numeric { .. })
     }
 }
 
-/// The smallest f32 that is not below `x`, infinities at the largest finite ones: `x <= t` for an f32 threshold
-/// holds exactly where it holds for this number. NaN stays.
+/// Rounds `x` up to `f32`, clamping it to the finite range. NaN is preserved.
+///
+/// For an `f32` threshold `t`, comparing the result with `t` is equivalent to testing `x <= t`.
 #[inline(always)]
 pub fn round_up(x: f64) -> f32 {
     let near = x as f32;
     let up = if f64::from(near) < x { near.next_up() } else { near };
-    // NaN passes both comparisons.
+    // Both comparisons are false for NaN.
     let up = if up > f32::MAX { f32::MAX } else { up };
     if up < f32::MIN { f32::MIN } else { up }
 }
 
-/// Infinities at the largest finite f32 numbers, as [`round_up`] has them. NaN stays.
+/// Clamps `x` to the finite range of `f32`, like [`round_up`]. NaN is preserved.
 #[inline(always)]
 pub fn within(x: f64) -> f64 {
     let (least, most) = (f64::from(f32::MIN), f64::from(f32::MAX));
-    // NaN passes both comparisons.
+    // Both comparisons are false for NaN.
     let x = if x > most { most } else { x };
     if x < least { least } else { x }
 }
 
-/// Whether a number is one of f32.
+/// Returns whether `x` is exactly representable as `f32`.
 pub fn is_narrow(x: f64) -> bool {
     f64::from(x as f32) == x
 }
 
-/// An f32 as a key of the same order; both zeros are one.
+/// Maps an `f32` to an order-preserving integer key. +0 and −0 get the same key.
 #[inline(always)]
 pub fn key_of(x: f32) -> u32 {
     let bits = (x + 0.0).to_bits();
     bits ^ (((bits as i32) >> 31) as u32 | 0x8000_0000)
 }
 
-/// The number of a key.
+/// Returns the value of a key; the inverse of [`key_of`].
 pub fn value_of(key: u32) -> f32 {
     let sign = if key & 0x8000_0000 != 0 { 0x8000_0000 } else { u32::MAX };
     f32::from_bits(key ^ sign)
@@ -139,12 +146,12 @@ pub fn value_of(key: u32) -> f32 {
 /// Bins the first `out.len()` rows of a column.
 ///
 /// # Errors
-/// The column is not of the kind of the bins, or shorter.
+/// Returns an error if the column is too short or its type does not match the bins.
 pub fn bin_column(level: Level, feature: &FeatureBins, column: &Column, out: &mut [u8]) -> Result<(), LearnError> {
     bin_rows(level, feature, column, 0, out)
 }
 
-/// The same from a row on.
+/// Like [`bin_column`], but starts at row `first`.
 pub(super) fn bin_rows(
     level: Level,
     feature: &FeatureBins,
@@ -166,12 +173,12 @@ pub(super) fn bin_rows(
                 *o = bins.get(code as usize).copied().unwrap_or(missing);
             }
         }
-        _ => return Err(LearnError::Data("its encoding does not fit the schema".into())),
+        _ => return Err(LearnError::Data("the encoding does not match the schema".into())),
     }
     Ok(())
 }
 
-/// Compares as f32 numbers where all edges are such.
+/// Bins numeric values. It compares in `f32` if all edges are exactly representable, and in `f64` otherwise.
 fn numbers<T: Copy + Default>(level: Level, edges: &[f64], values: &[T], wide: impl Fn(T) -> f64, out: &mut [u8]) {
     if edges.iter().all(|&edge| is_narrow(edge)) {
         let edges: Vec<f32> = edges.iter().map(|&edge| edge as f32).collect();
@@ -181,9 +188,9 @@ fn numbers<T: Copy + Default>(level: Level, edges: &[f64], values: &[T], wide: i
     }
 }
 
-/// A number that bins are told apart by.
+/// The type in which values are compared with bin edges.
 trait Real: Copy + Default + PartialOrd {
-    /// Nothing lies above it.
+    /// Positive infinity, which pads the edge table.
     const TOP: Self;
     fn is_missing(self) -> bool;
 }
@@ -235,7 +242,7 @@ impl<E: Real, T: Copy + Default, F: Fn(T) -> E> Kernel for Numbers<'_, E, T, F> 
     }
 }
 
-/// Binary search of 16 values at once, in eight steps without a branch.
+/// Bins 16 values at once, with a branchless binary search of eight steps.
 #[inline(always)]
 fn block<E: Real, T: Copy>(edges: &[E; CELLS], missing: u8, values: &[T; LANES], of: impl Fn(T) -> E, out: &mut [u8; LANES]) {
     let mut x = [E::default(); LANES];
@@ -281,7 +288,7 @@ mod tests {
 
     #[test]
     fn a_bin_counts_the_edges_below() {
-        // Edges of f32 numbers, and others.
+        // Test edges that are representable as `f32` and edges that are not.
         for (count, more) in [0, 1, 7, 128, 254].into_iter().flat_map(|count| [(count, 0.0), (count, 1e-12)]) {
             let edges: Vec<f64> = (0..count).map(|i| f64::from(i as f32 * 0.5 - 3.0) + more).collect();
             let feature = FeatureBins::between(edges.clone());

@@ -1,5 +1,7 @@
-//! Gradient boosting as steps: a survey, a sample for the bins, then per tree the gradients' extent, a step a level
-//! and the exact sums of the leaves.
+//! Distributed gradient boosting.
+//!
+//! Training starts with a statistics pass and a sample for the bins. Each tree then takes one step to compute the
+//! gradients and their range, one histogram step per level, and one step for the exact leaf sums.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,45 +30,45 @@ use super::sample::threshold;
 use super::split::Scale;
 use super::survey::Survey;
 
-/// Boosted trees to be fitted.
+/// The configuration of a boosting or forest fit.
 #[derive(Debug, Clone)]
 pub struct Boosting {
-    /// How trees are grown.
+    /// The tree hyperparameters.
     pub settings: Settings,
-    /// What is boosted.
+    /// The objective function.
     pub objective: Objective,
-    /// Weights of the classes.
+    /// The class weights.
     pub class_weight: ClassWeight,
-    /// Instruction set.
+    /// The SIMD instruction set.
     pub level: Level,
-    /// Of the shards.
+    /// The schema of the encoded shards.
     pub schema: Schema,
 }
 
-/// What stays as it is once it is made.
+/// A broadcast variable: data that never changes once computed, and that each worker fetches once.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Chapter {
-    /// What all trees begin with.
+    /// The bins and base scores.
     Begin(Begin),
     /// A finished tree.
     Tree(Grown),
 }
 
-/// What all trees begin with.
+/// The initialization that all trees share: bins, base scores and class weights.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Begin {
-    /// How features are binned.
+    /// The bins of all features.
     pub bins: Bins,
-    /// The scores of every row before any tree.
+    /// The base score (initial prediction) of each output.
     pub base: Vec<f64>,
-    /// Multiplies the weights of the classes.
+    /// The factor by which each class's sample weights are multiplied.
     pub class_weight: Option<Vec<f64>>,
-    /// What weights of rows are multiplied with before they are rounded and summed.
+    /// The scale applied to sample weights before they are rounded to integers and summed.
     pub weight_unit: f64,
 }
 
 impl Begin {
-    /// What a row of a shard weighs, its class's weight within; `None`: all rows weigh 1.
+    /// Returns a function that gives each row's sample weight times its class weight, or `None` if all weights are 1.
     pub fn weight_of<'a>(&'a self, shard: &'a EncodedShard) -> Option<impl Fn(usize) -> f64 + 'a> {
         let (weights, factors) = (shard.weight.as_ref(), self.class_weight.as_ref());
         let class = |row: usize| shard.target.as_ref().map_or(0, |target| target[row] as usize);
@@ -76,81 +78,84 @@ impl Begin {
     }
 }
 
-/// Losses after some trees: weighted means.
+/// The weighted mean losses after a boosting round.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Losses {
-    /// Of the training rows.
+    /// The training loss.
     pub train: f64,
-    /// Of the validation rows, if there are some.
+    /// The validation loss, if there are validation rows.
     pub validation: Option<f64>,
 }
 
-/// Where a fit stands.
+/// The coordinator's training state.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct State {
+    /// The dataset statistics, once the first pass is complete.
     pub(super) survey: Option<Survey>,
-    /// The quantile to begin with, while it is looked for.
+    /// The search for the target quantile that becomes the base score, while it is in progress.
     pub(super) search: Option<Search>,
-    /// The quantile to begin with.
+    /// The target quantile to use as the base score.
     pub(super) quantile: Option<f64>,
-    /// Bins of the numeric features so far.
+    /// The bins of the numeric features that have been sampled so far.
     pub(super) numbers: Vec<FeatureBins>,
+    /// The bins and base scores, once initialization is complete.
     pub(super) begin: Option<Begin>,
-    /// One an output, round after round.
+    /// The finished trees, one per output and round.
     pub(super) trees: Vec<Grown>,
-    /// After 0, 1, 2 … rounds.
+    /// The losses after 0, 1, 2, ... rounds.
     pub(super) losses: Vec<Losses>,
-    /// Units of gradients and hessians of each output.
+    /// The gradient quantization scale of each output.
     pub(super) scales: Vec<Scale>,
+    /// The batch of trees that is being grown.
     pub(super) growing: Option<Batch>,
-    /// The same trees when they have all their splits, where leaves are quantiles.
+    /// The trees of `growing` while their leaf quantiles are computed, for quantile objectives.
     pub(super) renewing: Option<Renewing>,
-    /// Whether the last round has no split because of `min_data_per_group`.
+    /// Whether `min_data_per_group` prevented the last round from splitting.
     pub(super) is_held_back: bool,
 }
 
-/// What a step asks of every shard.
+/// The step input, sent to every shard.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Message {
-    /// A first look.
+    /// Compute the dataset statistics.
     Survey,
-    /// Values of some of the sampled columns.
+    /// Sample the values of some columns for binning.
     Sample {
-        /// Numbers of columns.
+        /// The column indices.
         columns: Vec<u32>,
-        /// Below it a row is in the sample.
+        /// A row is sampled if its random key is below this. `None` samples all rows.
         threshold: Option<u64>,
     },
-    /// Gradients and losses after some trees.
+    /// Compute the gradients and losses of the current ensemble.
     Slopes {
-        /// How many.
+        /// The number of trees in the ensemble.
         trees: u32,
     },
-    /// Histograms of trees under way.
+    /// Build histograms for the trees that are being grown.
     Level {
-        /// First feature, and the one after the last.
+        /// The half-open range of features.
         range: [u32; 2],
-        /// Trees with the nodes whose histograms are asked for.
+        /// The trees, each with the nodes whose histograms are requested.
         parts: Vec<Part>,
     },
-    /// Exact sums of the leaves of trees that have all their splits.
+    /// Compute the exact leaf sums of fully grown trees.
     Leaves(Vec<Part>),
-    /// Weights of the targets by their size.
+    /// Count the targets for one pass of the quantile search for the base score.
     Targets(Sought),
-    /// Weights of the residuals of leaves by their size, part after part.
+    /// Count each leaf's residuals for one pass of the quantile search, tree by tree.
     Residuals(Vec<Part>, Sought),
 }
 
-/// A tree under way.
+/// A tree that is being grown, and the nodes that a step requests from it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Part {
-    /// Number of the tree.
+    /// The tree index.
     pub tree: u32,
-    /// Units of gradients and hessians.
+    /// The gradient quantization scale.
     pub scale: Scale,
-    /// Splits so far.
+    /// The splits applied so far.
     pub splits: Vec<Split>,
-    /// Nodes that are asked for.
+    /// The requested nodes.
     pub nodes: Vec<u32>,
 }
 
@@ -159,17 +164,18 @@ pub struct Part {
 pub struct FittedTrees {
     /// The model.
     pub model: Model,
-    /// Rounds of trees in it: of one tree each, or of one for each class.
+    /// The number of boosting rounds in the model. Each has one tree, or one per class.
     pub iterations: u32,
-    /// Unless it gave up: the number of trees is a parameter.
+    /// `true` unless training was pruned by `give_up_above`. The number of trees is a parameter, so there is no
+    /// convergence test.
     pub converged: bool,
     /// Weighted mean loss of the training rows.
     pub loss: f64,
-    /// What the user should know.
+    /// Warnings to show to the user.
     pub warnings: Vec<String>,
-    /// Losses of the training rows after 0, 1, 2 … rounds; of a forest only after none and after all.
+    /// The training loss after 0, 1, 2, ... rounds. A forest only has the first and the last value.
     pub train_loss: Vec<f64>,
-    /// The same of the validation rows; empty without them.
+    /// The validation loss after the same rounds. Empty if there are no validation rows.
     pub validation_loss: Vec<f64>,
 }
 
@@ -297,7 +303,7 @@ impl Algorithm for Boosting {
             Some(Partial::Leaves(sums)) if state.growing.is_some() && state.renewing.is_none() => self.take_leaves(state, &sums),
             Some(Partial::Counts(counts)) if state.renewing.is_some() => self.take_residuals(state, &counts),
             Some(Partial::Counts(counts)) if state.search.is_some() => self.take_targets(state, &counts),
-            Some(_) => Err(LearnError::Data("a partial is of another step than the state".into())),
+            Some(_) => Err(LearnError::Data("partial result does not match the current step".into())),
         }
     }
 
@@ -310,13 +316,13 @@ impl Algorithm for Boosting {
     }
 
     fn finish(&self, state: State) -> Result<FittedTrees, LearnError> {
-        let Some(begin) = &state.begin else { return Err(LearnError::Data("the fit has not begun".into())) };
+        let Some(begin) = &state.begin else { return Err(LearnError::Data("training has not started".into())) };
         let outputs = self.objective.outputs();
         let count = match self.settings.early_stopping {
             Some(_) => best_iteration(&state.losses),
             None => state.losses.len().saturating_sub(1),
         };
-        let Some(losses) = state.losses.get(count) else { return Err(LearnError::Data("the fit has not ended".into())) };
+        let Some(losses) = state.losses.get(count) else { return Err(LearnError::Data("training has not finished".into())) };
         let factor = if self.settings.forest { 1.0 / count.max(1) as f64 } else { 1.0 };
         let model = TreeModel::new(self.objective, begin, &state.trees[..count * outputs], factor)?;
         let model = self.weighed(model).after(self.settings.earlier.as_deref());
@@ -331,7 +337,7 @@ impl Algorithm for Boosting {
     }
 }
 
-/// Rounds of the least validation loss, the fewest of equal ones.
+/// Returns the number of rounds with the lowest validation loss, preferring fewer rounds on a tie.
 pub(super) fn best_iteration(losses: &[Losses]) -> usize {
     let of = |l: &Losses| l.validation.unwrap_or(f64::INFINITY);
     let mut best = 0;
@@ -348,7 +354,8 @@ impl Boosting {
         Context { settings: &self.settings, objective: self.objective, schema: &self.schema, level: self.level, chapters }
     }
 
-    /// Adds what has a place in the total already; else gives the shard's own partial.
+    /// Computes one shard's contribution. Returns `None` if it was added to `total` in place, and otherwise a partial
+    /// result for the caller to merge.
     fn add(
         &self,
         message: &Message,
@@ -401,7 +408,7 @@ impl Boosting {
         }
     }
 
-    /// Trees that were dropped for a while weigh less.
+    /// Applies the final DART weights to the leaf values.
     fn weighed(&self, mut model: TreeModel) -> TreeModel {
         let outputs = model.outputs();
         let rounds = model.trees.len() / outputs;
@@ -417,25 +424,24 @@ impl Boosting {
         let rows = state.survey.as_ref().map_or(0, |survey| survey.rows);
         let Regularization { min_samples_leaf, min_data_per_group, .. } = self.settings.regularization.of_rows(rows);
         let (why, remedy) = if state.is_held_back {
-            let why = format!("no split has {min_data_per_group} rows of categories on both sides");
-            (why, "; set `min_data_per_group` lower")
+            let why = format!("no categorical split has at least {min_data_per_group} rows on each side");
+            (why, "; decrease `min_data_per_group`")
         } else if rows < 2 * u64::from(min_samples_leaf) {
-            (format!("{rows} rows are too few for two leaves of {min_samples_leaf}"), "; set `min_samples_leaf` lower")
+            (format!("{rows} rows are too few for two leaves of at least {min_samples_leaf} rows"), "; decrease `min_samples_leaf`")
         } else {
-            ("no split gains anything".to_owned(), "")
+            ("no split has a positive gain".to_owned(), "")
         };
         if self.gives_up(state) {
-            out.push(format!("given up after {count} trees: the validation loss would stay above `give_up_above`"));
+            out.push(format!("training was pruned after {count} trees: the validation loss is not expected to fall below `give_up_above`"));
         } else if self.settings.earlier.is_some() && count == 0 {
-            out.push("no new tree makes the model better: it is the model that training went on from".into());
+            out.push("no new tree improved the model, so it is the same as the `warm_start` model".into());
         } else if count == 0 && state.losses.len() > 1 && self.settings.early_stopping.is_some() {
-            let text = "no tree makes the loss of the validation rows less: the model predicts the same for every row; \
-                        give it more rows, or set `learning_rate` lower";
+            let text = "no tree reduced the validation loss, so the model predicts the same value for every row; use more training rows or decrease `learning_rate`";
             out.push(text.into());
         } else if count == 0 || state.trees[..count * self.objective.outputs()].iter().all(|t| t.splits.is_empty()) {
-            out.push(format!("{why}: the model predicts the same for every row{remedy}"));
+            out.push(format!("{why}, so the model predicts the same value for every row{remedy}"));
         } else if count < self.settings.trees as usize && self.settings.early_stopping.is_none() {
-            out.push(format!("after {count} trees {why}: there are no more trees{remedy}"));
+            out.push(format!("training stopped after {count} trees because {why}{remedy}"));
         }
         out
     }

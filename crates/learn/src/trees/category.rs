@@ -1,9 +1,12 @@
-//! Splits of categories: bins sorted by gradient over hessian, then thresholds from both ends; few bins one by one.
-//! The limits are LightGBM's (`feature_histogram.hpp`, FindBestThresholdCategorical). Missing is a category like
-//! others: one that is met only at prediction goes where missing values go.
+//! Categorical split search.
 //!
-//! The order repeats the training rows: the less categories differ beyond chance, the more their order is noise that
-//! a split would learn. So sides are shrunk by what the differences say about themselves, as in empirical Bayes.
+//! Bins are sorted by gradient / Hessian, and prefixes from both ends of that order are tried as the left child.
+//! Features with few bins use one-vs-rest splits instead. The constraints follow LightGBM
+//! (`FindBestThresholdCategorical` in `feature_histogram.hpp`). Missing values form a category of their own, and
+//! categories unseen in training follow them.
+//!
+//! The order is fitted to the training rows, so it is mostly noise when the categories barely differ. To limit
+//! overfitting, the L2 penalty is estimated from the variance between categories, as in empirical Bayes shrinkage.
 
 use super::CELLS;
 use super::grown::Rule;
@@ -11,16 +14,18 @@ use super::histogram::Pair;
 use super::params::Regularization;
 use super::split::{Found, Sides};
 
-/// Bins of a feature up to which each is tried alone.
+/// Features with at most this many bins use one-vs-rest splits, like LightGBM's `max_cat_to_onehot`.
 const ONE_BY_ONE: usize = 4;
-/// Most that `cat_l2` is multiplied with.
+/// The maximum estimated L2 penalty, as a multiple of `cat_l2`.
 const MOST: f64 = 30.0;
 
-/// What a bin is sorted by, and its place among those that have rows.
+/// A bin's sort key, and its index among the occupied bins.
 type Place = (f64, u8);
 
-/// The best set of bins to go left. `met` has the bins with rows, ascending, with their sums; `count` is the number of all
-/// bins without the missing one.
+/// Returns the best categorical split.
+///
+/// `occupied` lists the non-empty bins and their sums in ascending order. `count` is the number of bins, excluding the
+/// missing-value bin.
 pub fn best(rules: &Regularization, sides: &Sides, met: &[(u8, Pair)], count: usize) -> Option<Found> {
     if count <= ONE_BY_ONE {
         return one_by_one(sides, met);
@@ -45,8 +50,8 @@ pub fn best(rules: &Regularization, sides: &Sides, met: &[(u8, Pair)], count: us
     }
 }
 
-/// Bins of which each goes left by a bit that is drawn, those without rows as well; there are rows on both sides (P. Geurts,
-/// D. Ernst and L. Wehenkel, "Extremely randomized trees", 2006).
+/// Returns a random categorical split, in which every bin goes left with probability 1/2, including empty ones. Both
+/// children must have rows (P. Geurts, D. Ernst and L. Wehenkel, "Extremely randomized trees", 2006).
 pub fn drawn(sides: &Sides, met: &[(u8, Pair)], count: usize, bits: u64) -> Option<Found> {
     met.first()?;
     let words = drawn_bins(met, count, bits);
@@ -59,16 +64,16 @@ fn has(words: &[u64; CELLS / 64], bin: u8) -> bool {
     words[usize::from(bin) / 64] >> (bin % 64) & 1 == 1
 }
 
-/// The bins of [`drawn`]; there are some with rows.
+/// Returns the bitset of left bins for [`random_split`]. `occupied` must not be empty.
 pub fn drawn_bins(met: &[(u8, Pair)], count: usize, bits: u64) -> [u64; CELLS / 64] {
     let used = |w: usize| u64::MAX.checked_shr((64 * w + 63).saturating_sub(count) as u32).unwrap_or(0);
     let draw = |attempt: usize| std::array::from_fn(|w| mixed(bits, (attempt * CELLS / 64 + w) as u64) & used(w));
     let parts = |words: &[u64; CELLS / 64]| met.len() < 2 || met.iter().any(|(bin, _)| has(words, *bin) != has(words, met[0].0));
-    // Drawn again rather than mended, so that all ways to part them are as likely.
+    // Use rejection sampling, so that all valid partitions are equally likely.
     (0..64).map(draw).find(parts).unwrap_or_default()
 }
 
-/// More bits from drawn ones: the steps of SplitMix64.
+/// Returns output number `number` of a SplitMix64 generator seeded with `bits`.
 fn mixed(bits: u64, number: u64) -> u64 {
     let x = bits.wrapping_add((number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -76,14 +81,17 @@ fn mixed(bits: u64, number: u64) -> u64 {
     x ^ x >> 31
 }
 
-/// Sums in real units.
+/// Converts quantized sums back to gradient and Hessian values.
 fn real(sides: &Sides, [g, h]: Pair) -> [f64; 2] {
     [g as f64 * sides.units[0], h as f64 * sides.units[1]]
 }
 
-/// What is added to `l2`: the dispersion over the variance of the true values of bins, by DerSimonian and Laird's moments. Σ (g − h · G / H)² / h is about the
-/// dispersion times (bins − 1) if bins say nothing, and more by that variance times Σ h − Σ h² / Σ h if they do. At most
-/// [`MOST`] times `cat_l2`, and `cat_l2` itself where the dispersion is not known.
+/// Returns the extra L2 penalty: the dispersion divided by the between-category variance, estimated with the
+/// DerSimonian-Laird method of moments.
+///
+/// If the categories do not differ, Σ (g − h · G / H)² / h is about dispersion · (bins − 1). Otherwise it exceeds that
+/// by the variance times Σ h − Σ h² / Σ h. The result is capped at [`MAX_CAT_L2_FACTOR`] times `cat_l2`, and is
+/// `cat_l2` if the dispersion is unknown.
 fn smoothing(sides: &Sides, met: &[(u8, Pair)], bins: &[Place], cat_l2: f64) -> f64 {
     if sides.dispersion == 0.0 {
         return cat_l2;
@@ -100,7 +108,7 @@ fn smoothing(sides: &Sides, met: &[(u8, Pair)], bins: &[Place], cat_l2: f64) -> 
     if more > 0.0 && l2 < MOST * cat_l2 { l2 } else { MOST * cat_l2 }
 }
 
-/// Sorts the first and the last `most` places, of equal ones the lower bin first.
+/// Sorts only the first and last `count` elements into position. Ties go to the lower bin.
 fn sort_ends(places: &mut [Place], most: usize) {
     let order = |a: &Place, b: &Place| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1));
     if places.len() <= 3 * most {
@@ -124,21 +132,21 @@ fn one_by_one(sides: &Sides, met: &[(u8, Pair)]) -> Option<Found> {
     best
 }
 
-/// Groups of bins that may go left.
+/// Searches the prefixes of a bin order for the best left child.
 struct Groups<'a> {
     sides: &'a Sides,
     met: &'a [(u8, Pair)],
-    /// Rows that a side has, and that it grows by before it is tried again.
+    /// The minimum number of rows in each child, and between two consecutive candidates.
     least: f64,
     more_l2: f64,
 }
 
 impl Groups<'_> {
-    /// The best beginning of an order of bins.
+    /// Returns the best split whose left child is a prefix of `order`.
     fn best<'a>(&self, order: impl Iterator<Item = &'a Place> + Clone) -> Option<Found> {
         let Self { sides, met, least, more_l2 } = *self;
         let (mut left, mut group) = ([0; 2], 0.0);
-        // Gain, bins and their sums.
+        // The gain, length and sums of the best prefix.
         let mut best: Option<(f64, usize, Pair)> = None;
         for (before, &(_, at)) in order.clone().enumerate() {
             let cell = met[usize::from(at)].1;
@@ -200,8 +208,8 @@ mod tests {
         }
     }
 
-    /// Rows with gradients of −1 and 1 in bins of `ROWS`, whose sums are about normal with a standard deviation of
-    /// `spread` · √`ROWS`; 1 is what chance gives.
+    /// Builds bins of `ROWS` rows with gradients of ±1. The bin sums are roughly normal with standard deviation
+    /// `spread` · √`ROWS`, so a spread of 1 is pure noise.
     fn cells(spread: f64) -> [Pair; CELLS] {
         let mut out = [[0; 2]; CELLS];
         let mut x = 7u64;
@@ -237,11 +245,12 @@ mod tests {
     fn categories_are_smoothed_by_what_is_not_chance() {
         let more = |spread, dispersion| found(spread, dispersion).map_or(f64::NAN, |found| found.more_l2);
         assert_eq!((more(1.0, 0.0), more(5.0, 0.0)), (10.0, 10.0));
-        // Sums have a variance of 400 by chance and of (spread² − 1) · 400 beyond it: true values of (spread² − 1) / 400.
+        // The sums have a noise variance of 400 and an excess variance of (spread² − 1) · 400, so the between-category
+        // variance is (spread² − 1) / 400.
         assert!((14.0..20.0).contains(&more(5.0, 1.0)), "{}", more(5.0, 1.0));
         assert!((180.0..245.0).contains(&more(1.7, 1.0)), "{}", more(1.7, 1.0));
         assert_eq!(more(0.9, 1.0), 300.0);
-        assert!((more(5.0, 1.0) - more(10.0, 4.0)).abs() < 1e-2, "a unit of the gradients does not matter");
+        assert!((more(5.0, 1.0) - more(10.0, 4.0)).abs() < 1e-2, "the result must not depend on the gradient scale");
         let gain = |dispersion| found(1.7, dispersion).map_or(0.0, |found| found.gain);
         assert!(0.0 < gain(1.0) && gain(1.0) < gain(0.0), "{} {}", gain(1.0), gain(0.0));
         let equal = met(&[[0, ROWS * 1_000]; CELLS]);

@@ -1,8 +1,10 @@
-//! Trees that tell many classes apart at once: a split is worth what it takes from Gini's impurity of all of them, as in
-//! scikit-learn. A node's rows come class after class, a histogram each; the finished tree becomes one for each class, in
-//! which splits that say nothing of that class are left out.
+//! Multiclass trees with the Gini criterion, as in scikit-learn's forests.
 //!
-//! Sums of weights and of their squares are whole numbers: a gain is a function of the rows, whatever form they came in.
+//! The gain of a split is its reduction in Gini impurity over all classes. Each node has one histogram per class. The
+//! finished tree is converted into one tree per class, omitting the splits that do not affect that class.
+//!
+//! Sums of weights and of their squares are integers, so a gain depends only on the rows and not on how they were
+//! represented.
 
 use super::bins::{Bins, FeatureBins};
 use super::category;
@@ -15,22 +17,22 @@ use super::sparse::histogram::SparseHistogram;
 use super::split::{Candidate, Scale, Sides, Whole, drawn, missing_side, next_to_middle};
 use super::sums::Sums;
 
-/// Most classes times columns whose histograms are asked for of a node: 48 MiB of cells. With more each class has trees of
-/// its own.
+/// The maximum of classes times columns for a multiclass tree, which corresponds to 48 MiB of cells per node. Above
+/// this, each class gets its own trees.
 pub const MOST: usize = 1 << 13;
 
-/// The rows of a node by their classes.
+/// The per-class histograms of a node.
 #[derive(Debug)]
 pub enum Node<'a> {
-    /// Few rows, each with its class in place of a gradient.
+    /// The rows of a small node, each with its class in place of the gradient.
     Rows(Few),
-    /// Sums of each class.
+    /// One histogram per class.
     Cells(Vec<Sums>),
     /// The sums of all classes over sparse features.
     Sparse(&'a SparseHistogram),
 }
 
-/// Rows of a class in a bin.
+/// The weight of some rows of one class in one bin.
 #[derive(Debug, Clone, Copy)]
 struct Entry {
     bin: u8,
@@ -39,7 +41,7 @@ struct Entry {
 }
 
 impl Node<'_> {
-    /// From a histogram for each class.
+    /// Combines one histogram per class.
     pub fn new(histograms: Vec<Histogram>) -> Self {
         let sums: Vec<Sums> = histograms.into_iter().map(Histogram::into_sums).collect();
         if !sums.iter().all(|sums| matches!(sums, Sums::Few(_))) {
@@ -56,7 +58,7 @@ impl Node<'_> {
         Self::Rows(all.unwrap_or_default())
     }
 
-    /// Weight of each class, in units.
+    /// Returns the quantized weight of each class.
     fn weights(&self, classes: usize) -> Vec<u64> {
         match self {
             Node::Cells(sums) => sums.iter().map(|sums| sums.total()[1] as u64).collect(),
@@ -69,7 +71,7 @@ impl Node<'_> {
         }
     }
 
-    /// What a feature's bins have, in any order.
+    /// Replaces `out` with the (bin, class, weight) entries of a feature, in any order.
     fn entries(&self, bins: &Bins, feature: usize, out: &mut Vec<Entry>) {
         out.clear();
         match self {
@@ -95,26 +97,26 @@ fn class_of(word: u64) -> usize {
     (word >> 32) as usize
 }
 
-/// A whole number as the nearest f64.
+/// Converts an integer to the nearest `f64`.
 fn real(x: u128) -> f64 {
-    // The same number; most fit.
+    // Both conversions give the same result, but the one from `u64` is faster and usually applies.
     u64::try_from(x).map_or_else(|_| x as f64, |x| x as f64)
 }
 
-/// The classes of a node on two sides.
+/// Incrementally computes the Gini gain while rows move to the left child.
 struct Parted<'a> {
-    /// Weight of each class on both.
+    /// The weight of each class in the node.
     all: &'a [u64],
     total: u64,
-    /// Least weight of a side.
+    /// The minimum weight of a child.
     least: f64,
-    /// Σ weight² over classes, divided by their weight.
+    /// The parent's score: Σ weight² over the classes, divided by the total weight.
     worth: f64,
-    /// Of the left side: weight of each class, of all, and Σ weight².
+    /// The weight of each class in the left child.
     left: Vec<u64>,
     sum: u64,
     squares: u128,
-    /// Σ weight² of the right side.
+    /// Σ weight² over the classes of the right child.
     rest: u128,
 }
 
@@ -123,13 +125,13 @@ fn squares(weights: &[u64]) -> u128 {
 }
 
 impl Parted<'_> {
-    /// Has nothing on the left.
+    /// Moves all rows to the right child.
     fn clear(&mut self) {
         self.left.fill(0);
         (self.sum, self.squares, self.rest) = (0, 0, squares(self.all));
     }
 
-    /// Puts more on the left.
+    /// Moves an entry to the left child.
     fn add(&mut self, entry: &Entry) {
         let (class, weight) = (entry.class as usize, u128::from(entry.weight));
         let (left, right) = (u128::from(self.left[class]), u128::from(self.all[class] - self.left[class]));
@@ -139,7 +141,7 @@ impl Parted<'_> {
         self.sum += entry.weight;
     }
 
-    /// What it gains, in units; `None` if a side is too small.
+    /// Returns the gain in quantized units, or `None` if a child is too small.
     fn gain(&self) -> Option<f64> {
         let right = self.total - self.sum;
         if (self.sum as f64) < self.least || (right as f64) < self.least {
@@ -149,25 +151,25 @@ impl Parted<'_> {
     }
 }
 
-/// A split of one feature.
+/// The best split of one feature.
 struct Found {
     gain: f64,
     rule: Rule,
     left: u64,
 }
 
-/// What is known of a node beside its rows.
+/// The properties of a node other than its histograms.
 #[derive(Debug, Clone, Copy)]
 pub struct Known {
-    /// Its rows.
+    /// The number of rows.
     pub rows: u64,
-    /// Units.
+    /// The quantization scale.
     pub scale: Scale,
     /// The first feature of the range.
     pub first: usize,
 }
 
-/// The search for a node's split.
+/// The search for a node's best Gini split.
 pub struct Search<'a> {
     rules: &'a Regularization,
     bins: &'a Bins,
@@ -177,17 +179,17 @@ pub struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Of so many classes.
+    /// Creates a search over `classes` classes.
     pub fn new(rules: &'a Regularization, bins: &'a Bins, known: Known, node: &'a Node<'a>, classes: usize) -> Self {
         Self { rules, bins, known, node, weights: node.weights(classes) }
     }
 
-    /// Sums of all rows: only weights.
+    /// Returns the node's sums. The gradient is 0, and the Hessian is the total weight.
     pub fn total(&self) -> Pair {
         [0, self.weights.iter().sum::<u64>() as i64]
     }
 
-    /// Whether there is one class at most.
+    /// Returns whether the node contains at most one class.
     pub fn is_pure(&self) -> bool {
         self.weights.iter().filter(|&&weight| weight > 0).count() < 2
     }
@@ -197,8 +199,10 @@ impl<'a> Search<'a> {
         Sides::new(self.rules, &Whole { rows: self.known.rows, total: self.total(), scale: self.known.scale, bounds })
     }
 
-    /// The best split over some features, as [`super::split::best`]. One that gains nothing is taken too, unless a least
-    /// gain was asked for: those below it may.
+    /// Returns the best split among `features`, like [`super::split::find_best_split`].
+    ///
+    /// A split with zero gain is accepted unless `min_split_gain` is set, because splits below it may still have a
+    /// gain.
     pub fn best(&self, features: &[u32], bits: impl Fn(u32) -> Option<u64>, lot: impl Fn(u32) -> u64) -> Option<Candidate> {
         let (sides, total) = (self.sides(), self.total()[1] as u64);
         let worth = real(squares(&self.weights)) / total as f64;
@@ -232,7 +236,7 @@ impl<'a> Search<'a> {
         best
     }
 
-    /// Sets of categories are those that tell one class from the rest best.
+    /// Returns the best categorical split. The candidates are the best one-vs-rest category set of each class.
     fn categories(
         &self,
         parted: &mut Parted<'_>,
@@ -265,7 +269,7 @@ impl<'a> Search<'a> {
         }
         let total = sides.total[1] as i128;
         for (class, &all) in self.weights.iter().enumerate().filter(|(_, weight)| **weight > 0) {
-            // What a bin has less of the class than the node.
+            // Use the bin's expected weight of this class minus its actual weight as the gradient.
             for (_, sums) in &mut met {
                 sums[0] = (i128::from(sums[1]) * i128::from(all) / total) as i64;
             }
@@ -282,7 +286,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// A threshold and a side for missing values, both drawn by these bits.
+/// Returns a split whose threshold and default direction are chosen by the random `bits`.
 fn drawn_threshold(parted: &mut Parted<'_>, entries: &[Entry], places: &[f64], bits: u64) -> Option<Found> {
     let numbers = || entries.iter().map(|entry| usize::from(entry.bin)).filter(|&bin| bin < places.len());
     let (ends, count) = numbers().fold(([places.len(), 0], 0), |([a, b], count), bin| ([a.min(bin), b.max(bin)], count + 1));
@@ -299,14 +303,15 @@ fn drawn_threshold(parted: &mut Parted<'_>, entries: &[Entry], places: &[f64], b
     Some(Found { gain, rule: Rule::Below { bin: bin as u8, missing_left }, left })
 }
 
-/// The best threshold of a feature, missing values on either side.
+/// Returns the best threshold of a numeric feature, trying missing values on both sides.
 fn numeric(parted: &mut Parted<'_>, entries: &[Entry], edges: &[f64], places: &[f64]) -> Option<Found> {
     let numbers = entries.partition_point(|entry| usize::from(entry.bin) < places.len());
     let (numbers, missing) = entries.split_at(numbers);
     if numbers.first()?.bin == numbers.last()?.bin && missing.is_empty() {
         return None;
     }
-    // Gain, the last bin on the left with rows and the first on the right, whether missing values go left, and the left side's weight.
+    // The gain, the last occupied left bin, the first occupied right bin, whether missing values go left, and the left
+    // weight.
     let mut best: Option<(f64, usize, usize, bool, u64)> = None;
     for with_missing in [false, true] {
         if with_missing && missing.is_empty() {
@@ -329,15 +334,15 @@ fn numeric(parted: &mut Parted<'_>, entries: &[Entry], edges: &[f64], places: &[
     }
     let (gain, bin, next, with_missing, left) = best?;
     let bin = next_to_middle(edges, places, [bin, next]);
-    // Values that are missing only at prediction go with most of the weight.
+    // If the node has no missing values, the default direction is the heavier child.
     let missing_left = if missing.is_empty() { 2 * left >= parted.total } else { with_missing };
     Some(Found { gain, rule: Rule::Below { bin: bin as u8, missing_left }, left })
 }
 
-/// The trees of each class from a tree of all: `sums` has those of its leaves, class after class each.
+/// Converts a multiclass tree into one tree per class. `sums` holds one sum per leaf and class, in leaf-major order.
 pub fn part(splits: &[Split], taken: &[u32], base: &[f64], unit: f64, sums: &[LeafSum]) -> Vec<Grown> {
     let (classes, split_of) = (base.len(), split_of(splits));
-    // Weight of each class by node.
+    // The weight of each class in each node.
     let mut weights = vec![0i64; split_of.len() * classes];
     let mut rows = vec![0u64; split_of.len()];
     let leaves = split_of.iter().enumerate().filter(|(_, split)| split.is_none()).map(|(node, _)| node);
@@ -358,7 +363,7 @@ pub fn part(splits: &[Split], taken: &[u32], base: &[f64], unit: f64, sums: &[Le
         all => weights[node * classes + class] as f64 / all as f64,
     };
     let one = |(class, base): (usize, &f64)| {
-        // The share that all leaves below a node have, if it is one.
+        // The class fraction of each node, if it is the same in all leaves below. Such subtrees collapse into one leaf.
         let mut even: Vec<Option<f64>> = (0..split_of.len()).map(|node| Some(share(node, class))).collect();
         for (i, split) in splits.iter().enumerate().rev() {
             let (left, right) = (even[2 * i + 1], even[2 * i + 2]);

@@ -1,5 +1,8 @@
-//! What splits compare: numbers as f32 (rounded up, or to the nearest where the model does so), categories as slots. Where a column's thresholds are no f32 numbers, its values
-//! and thresholds become places among all thresholds of the column, which keep every order.
+//! Converts feature values to the 32-bit form that splits compare during prediction.
+//!
+//! Numbers become `f32`, rounded up or, for `f32` models, to nearest. Categories become their indices. If a column has
+//! thresholds that `f32` cannot represent, its values and thresholds are replaced by their ranks among the column's
+//! thresholds, which preserves every comparison.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -10,20 +13,20 @@ use super::bins::{is_narrow, round_up, within};
 use super::model::TreeModel;
 use super::tree::Tree;
 
-/// "No slot".
+/// Marks a missing or unknown category.
 pub(super) const NO_SLOT: u32 = u32::MAX;
 
-/// The trees of a model with thresholds that are f32 numbers.
+/// The trees of a model with `f32` thresholds, and the matching conversion of feature values.
 pub(super) struct Compared<'a> {
     pub trees: Cow<'a, [Tree]>,
-    /// By feature: ascending thresholds that values are counted against; none where values are f32 numbers themselves.
+    /// For each rank-encoded feature, its sorted thresholds. Empty for features that are compared directly.
     counted: Vec<Vec<f64>>,
     /// [`TreeModel::single`].
     single: bool,
 }
 
 impl<'a> Compared<'a> {
-    /// Of the first `trees` trees of a sound model over so many features.
+    /// Creates an encoder for the first `trees` trees of a validated model with `features` features.
     pub fn new(model: &'a TreeModel, trees: usize, features: usize) -> Self {
         let (trees, single) = (&model.trees[..trees.min(model.trees.len())], model.single);
         let mut counted = vec![Vec::new(); features];
@@ -53,15 +56,15 @@ impl<'a> Compared<'a> {
         Self { trees: Cow::Owned(trees), counted, single }
     }
 
-    /// The same for values alone.
+    /// Drops the trees, retaining only the conversion of values.
     pub fn without_trees(self) -> Compared<'static> {
         Compared { trees: Cow::Owned(Vec::new()), ..self }
     }
 
-    /// What some rows hold of feature `j`, as splits compare it: the bits of an f32 number, or a slot.
+    /// Writes feature `j` of `rows` in the form that splits compare: `f32` bits, or a category index.
     ///
     /// # Panics
-    /// If the shard does not follow the schema.
+    /// Panics if the shard does not match the schema.
     pub fn values<'b>(
         &self,
         schema: &Schema,
@@ -90,12 +93,12 @@ impl<'a> Compared<'a> {
                 let known = |x: u32| if (x as usize) < names.len() { x } else { NO_SLOT };
                 out.zip(&x[rows]).for_each(|(o, &x)| *o = known(x));
             }
-            _ => panic!("encoded for another model: column `{}`", feature.name),
+            _ => panic!("column `{}` was encoded for a different model", feature.name),
         }
     }
 }
 
-/// How many thresholds lie below a number; NaN stays.
+/// Returns the number of thresholds below `x`. NaN is preserved.
 fn place(thresholds: &[f64], x: f64) -> f32 {
     if x.is_nan() { f32::NAN } else { thresholds.partition_point(|&threshold| threshold < x) as f32 }
 }

@@ -1,47 +1,48 @@
-//! Boosting with dropouts (DART: K. V. Rashmi and R. Gilad-Bachrach, 2015): a tree is grown without some of those
-//! before it, and takes their place in part. Weights are those of LightGBM: of `k` trees that are dropped each keeps
-//! k / (k + 1) of its weight, and the new tree weighs 1 / (k + 1).
+//! DART: boosting with dropout (K. V. Rashmi and R. Gilad-Bachrach, 2015).
 //!
-//! Which trees are dropped is a function of the seed alone, and so is every weight: nothing of it travels or is stored.
+//! Each new tree is fitted while a random subset of the earlier trees is dropped. Normalization follows LightGBM: if
+//! `k` trees are dropped, their weights are multiplied by k / (k + 1), and the new tree gets weight 1 / (k + 1).
+//!
+//! The dropped trees and all weights are derived from the seed, so they are never serialized.
 
 use crate::philox::Stream;
 
-/// Most trees of a fit with dropouts: which are dropped is drawn for every pair of trees.
+/// The maximum number of DART trees. Computing the schedule takes quadratic time.
 pub const MOST_TREES: u32 = 5_000;
 
-/// How trees are dropped.
+/// The DART hyperparameters.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Dropout {
-    /// Share of trees that are dropped, where some are.
+    /// The fraction of trees to drop (`drop_rate`).
     pub rate: f64,
-    /// Most trees that are dropped at once.
+    /// The maximum number of trees dropped in one round (`max_drop`).
     pub most: u32,
-    /// Probability that none is.
+    /// The probability of skipping dropout in a round (`skip_drop`).
     pub skip: f64,
 }
 
-/// What a tree is grown without.
+/// The trees that are dropped in one round.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Dropped {
-    /// Trees and their weights, ascending.
+    /// The tree indices in ascending order, each with its current weight.
     pub trees: Vec<(u32, f64)>,
 }
 
 impl Dropped {
-    /// What is left of the dropped trees' weights is 1 less this; the weight of the new tree.
+    /// Returns the weight of the new tree. The weights of the dropped trees are multiplied by 1 minus this.
     pub fn share(&self) -> f64 {
         1.0 / (self.trees.len() + 1) as f64
     }
 }
 
-/// What every tree of a fit is grown without, and what all weigh in the end.
+/// The dropped trees of every round, which also determine the final tree weights.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Schedule {
     rounds: Vec<Dropped>,
 }
 
 impl Schedule {
-    /// Draws for a number of trees.
+    /// Samples the schedule for `trees` rounds.
     pub fn new(dropout: Dropout, seed: u64, trees: u32) -> Self {
         let (mut rounds, mut weights) = (Vec::new(), Vec::new());
         for tree in 0..trees {
@@ -52,12 +53,12 @@ impl Schedule {
         Self { rounds }
     }
 
-    /// What a tree is grown without.
+    /// Returns the trees that are dropped while `tree` is grown.
     pub fn dropped(&self, tree: usize) -> Option<&Dropped> {
         self.rounds.get(tree)
     }
 
-    /// What the first `trees` trees weigh when the last of them is grown.
+    /// Returns the weights of the first `trees` trees after that many rounds.
     pub fn weights(&self, trees: usize) -> Vec<f64> {
         let mut weights = Vec::new();
         self.rounds.iter().take(trees).for_each(|dropped| weigh(&mut weights, dropped));
@@ -65,7 +66,8 @@ impl Schedule {
     }
 }
 
-/// Trees that a tree is grown without: those that weigh more are dropped more often, in the mean a `rate` of all.
+/// Samples the trees to drop in one round, with probability proportional to their weight. On average, a fraction `rate`
+/// is dropped.
 fn draw(dropout: Dropout, seed: u64, tree: u32, weights: &[f64]) -> Dropped {
     let stream = Stream::new(seed, "dropped trees", u64::from(tree), 0);
     let mut out = Dropped::default();
@@ -84,7 +86,7 @@ fn draw(dropout: Dropout, seed: u64, tree: u32, weights: &[f64]) -> Dropped {
     out
 }
 
-/// A tree comes to those that are there.
+/// Rescales the weights of the dropped trees, and appends the weight of the new tree.
 fn weigh(weights: &mut Vec<f64>, dropped: &Dropped) {
     let share = dropped.share();
     for &(tree, weight) in &dropped.trees {

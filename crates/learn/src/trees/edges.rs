@@ -1,16 +1,19 @@
-//! Bins of a column from the sorted values of a sample: one for each value where they are few, else of about equal weight
-//! with heavy values alone (the greedy rule of LightGBM's `GreedyFindBin`, with its `min_data_in_bin`).
+//! Quantile binning: computes a column's bin edges from a sorted sample.
+//!
+//! A column with few distinct values gets one bin per value. Otherwise the bins have about equal counts, and very
+//! frequent values get their own bins. This follows LightGBM's `GreedyFindBin` and its `min_data_in_bin`.
 
 use super::bins::{FeatureBins, is_narrow, round_up};
 use super::sample::value_of;
 
-/// Rows of the sample that a bin of several values has where leaves have as many: thresholds between single rows are
-/// chosen by chance.
+/// The minimum number of sampled rows per bin, used if leaves need at least that many rows. Thresholds between single
+/// rows would mostly fit noise.
 pub const ROWS: usize = 3;
-/// Part of the gap between two of few values by which a threshold may be off its middle to be an f32 number.
+/// With one bin per value, an edge may move this fraction of the gap away from the midpoint to become representable as
+/// `f32`.
 const OFF: f64 = 0.125;
 
-/// Values of the sample that stand side by side.
+/// A run of equal or nearly equal values in the sorted sample.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Run {
     low: f64,
@@ -18,16 +21,17 @@ struct Run {
     rows: usize,
 }
 
-/// At most `most` bins over ascending keys of a sample, missing values left out. Where there are more values, a bin has
-/// `least_rows` rows but for the last one.
+/// Computes at most `max_bins` bins from the sorted keys of the non-missing sample values.
+///
+/// If there are more distinct values than bins, the bins are sized to hold at least `min_data_in_bin` rows.
 ///
 /// # Panics
-/// If `most` or `least_rows` is 0.
+/// Panics if `max_bins` or `min_data_in_bin` is 0.
 pub fn bins_of(sorted: &[u64], most: usize, least_rows: usize) -> FeatureBins {
     bins_of_runs(runs(sorted.iter().map(|&key| value_of(key))), sorted.len(), most, least_rows)
 }
 
-/// Returns the same bins as [`bins_of`] for a sample of ascending nonzero values and a number of zeros.
+/// Returns the same bins as [`find_bins`], given the sorted nonzero values and the number of zeros.
 pub(super) fn bins_with_zeros(sorted: &[f64], zeros: usize, most: usize, least_rows: usize) -> FeatureBins {
     let mut runs = runs(sorted.iter().copied());
     if zeros > 0 {
@@ -37,9 +41,9 @@ pub(super) fn bins_with_zeros(sorted: &[f64], zeros: usize, most: usize, least_r
 }
 
 fn bins_of_runs(mut runs: Vec<Run>, rows: usize, most: usize, least_rows: usize) -> FeatureBins {
-    assert!(most > 0 && least_rows > 0, "at least a bin, and a row");
+    assert!(most > 0 && least_rows > 0, "the bin count and the rows per bin must be positive");
     let mut ends: Vec<usize> = (1..runs.len()).collect();
-    // How far off the middle of a gap a threshold may be to be an f32 number.
+    // The fraction of a gap by which an edge may move to become representable as `f32`.
     let mut off = OFF;
     if runs.len() > most {
         if let Some(narrow) = narrow(&runs, rows / most) {
@@ -58,8 +62,8 @@ fn bins_of_runs(mut runs: Vec<Run>, rows: usize, most: usize, least_rows: usize)
     FeatureBins::Numeric { edges, places: places.map(place).collect() }
 }
 
-/// Distinct values with their counts. Neighbours among the f64 numbers are one value: they differ by the rounding of whoever
-/// computed them.
+/// Groups sorted values into distinct values with counts. Adjacent `f64` values count as equal, because they usually
+/// differ only by rounding.
 fn runs(sorted: impl Iterator<Item = f64>) -> Vec<Run> {
     let mut out: Vec<Run> = Vec::new();
     for value in sorted {
@@ -74,8 +78,8 @@ fn runs(sorted: impl Iterator<Item = f64>) -> Vec<Run> {
     out
 }
 
-/// The same rounded up to f32 numbers, which are faster to compare; `None` where so many values that they would fill half
-/// a bin of `even` rows become one.
+/// Rounds the runs up to `f32`, which is faster to compare. Returns `None` if that would merge distinct values into a
+/// run of at least half of `rows_per_bin`.
 fn narrow(runs: &[Run], even: usize) -> Option<Vec<Run>> {
     let mut out: Vec<Run> = Vec::with_capacity(runs.len());
     for run in runs {
@@ -93,9 +97,10 @@ fn narrow(runs: &[Run], even: usize) -> Option<Vec<Run>> {
     Some(out)
 }
 
-/// The runs that bins of about equal weight begin with, but for the first one.
+/// Groups the runs into bins of about equal counts. Returns the index of the first run of every bin except the first.
 fn greedy(runs: &[Run], total: usize, most: usize) -> Vec<usize> {
     let even = total as f64 / most as f64;
+    // A value that fills a bin by itself gets its own bin, and the other rows share the remaining bins.
     let heavy = |i: usize| runs[i].rows as f64 >= even;
     let mut bins_left = most;
     let mut rows_left = total;
@@ -131,15 +136,15 @@ fn greedy(runs: &[Run], total: usize, most: usize) -> Vec<usize> {
     out
 }
 
-/// A threshold `t` with `low <= t < high` in the middle, or the f32 number next to it if that is off by this part of the
-/// gap at most.
+/// Returns an edge `t` with `low <= t < high`: the midpoint, or the nearest `f32` if that is within `tolerance` times
+/// the gap.
 fn between(low: f64, high: f64, off: f64) -> f64 {
     let middle = (low + high) * 0.5;
     let near = f64::from(middle as f32);
     if low <= near && near < high && (near - middle).abs() <= (high - low) * off {
         return near;
     }
-    // Neighbours among the f32 numbers have none between them.
+    // There is no `f32` between two adjacent `f32` values, so use the lower one.
     let are_next = is_narrow(low) && is_narrow(high) && (low as f32).next_up() == high as f32;
     if are_next || !(low <= middle && middle < high) { low } else { middle }
 }
@@ -175,7 +180,7 @@ mod tests {
         assert_eq!(edges(&keys(near), 255, 1), [1.0]);
         assert_eq!(edges(&keys([0.1 + 0.2, 0.3, 0.5]), 255, 1), [f64::from(0.4f32)]);
         assert_eq!(edges(&keys([f32::MIN, f32::MAX].map(f64::from)), 255, 1), [0.0]);
-        // f32 numbers are 128 apart there.
+        // At this magnitude, adjacent `f32` values are 128 apart.
         let seconds = keys((0..60).map(|s| 1_750_000_000.0 + f64::from(s)));
         assert_eq!(edges(&seconds, 255, ROWS), (0..59).map(|s| 1_750_000_000.5 + f64::from(s)).collect::<Vec<_>>());
         let tenths = edges(&keys((1..9).map(|i| f64::from(i) * 0.1)), 255, 1);
@@ -196,7 +201,7 @@ mod tests {
         let of = |origin: f64, step: f64| edges(&keys((0..50_000).map(|i| origin + f64::from(i) * step)), 255, ROWS);
         let fine = of(0.3, 1e-5);
         assert!(fine.len() > 250 && fine.iter().all(|&edge| is_narrow(edge)));
-        // Milliseconds of a minute: f32 numbers are 131,072 apart.
+        // Millisecond timestamps within one minute. At this magnitude, adjacent `f32` values are 131,072 apart.
         let time = of(1.75e12, 1.0);
         assert!(time.len() > 250 && time.iter().all(|&edge| (1.75e12..1.75e12 + 5e4).contains(&edge)), "{}", time.len());
     }

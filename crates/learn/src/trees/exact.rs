@@ -1,4 +1,4 @@
-//! Sums of a number per shard, exact: any order and grouping gives the same bytes.
+//! Exact, serializable sums of per-shard values. Any merge order and grouping gives the same bytes.
 
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -10,7 +10,7 @@ use crate::reproducible::{Sums, Total};
 pub struct ExactSum(Total);
 
 impl ExactSum {
-    /// The sum of one number.
+    /// Creates a sum of the single term `x`.
     pub fn of(x: f64) -> Self {
         let mut out = Self::default();
         out.0.add([x]);
@@ -22,7 +22,7 @@ impl ExactSum {
         self.0.merge(&other.0);
     }
 
-    /// The f64 nearest to the sum; 0 of nothing.
+    /// Returns the correctly rounded sum, or 0 if there are no terms.
     pub fn value(&self) -> f64 {
         self.0.sum().unwrap_or(0.0)
     }

@@ -22,7 +22,7 @@ use super::remote::{NodePlacement, slice_features};
 /// The approximate encoded size of the sums of one leaf.
 const LEAF_BYTES: u64 = 16;
 
-/// Tells a worker how to split a partial of trees.
+/// Tells a worker how to partition a tree partial result among the owners.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TreeRouting {
     partitions: u32,
@@ -48,14 +48,15 @@ pub struct SplitRequest {
     rows: u64,
     /// The features of the step.
     range: Range<usize>,
-    /// The owner's slice of them.
+    /// The owner's slice of those features.
     slice: Range<usize>,
-    /// In the order of their histograms.
+    /// The node queries, in the order of their histograms.
     questions: Vec<RoutedQuestion>,
-    /// The pairs of tree and node whose cached sums are still needed.
+    /// The (tree, node) pairs whose cached sums are still needed.
     keep: BTreeSet<(u32, u32)>,
 }
 
+/// A node query, with the placement of its histograms.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct RoutedQuestion {
     question: Question,
@@ -69,7 +70,7 @@ struct RoutedQuestion {
 pub enum TreeResult {
     /// The bins of its columns.
     Bins(Vec<FeatureBins>),
-    /// The answers to its questions.
+    /// The split results for its node queries.
     Splits(Vec<OwnerAnswers>),
     /// The sums of its leaves.
     Leaves(Vec<LeafSum>),
@@ -77,7 +78,7 @@ pub enum TreeResult {
     Fault(String),
 }
 
-/// The answers of one owner to one question.
+/// One owner's split results for one node query.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct OwnerAnswers {
     pub(super) tree: u32,
@@ -85,7 +86,7 @@ pub struct OwnerAnswers {
     pub(super) answers: Vec<Answer>,
 }
 
-/// The sums that a partition keeps between steps, by the first feature and the end of their range.
+/// The histograms that a partition caches between steps, keyed by the start and end of their feature range.
 pub type SplitCache = BTreeMap<(usize, usize), Owner>;
 
 impl ReduceScatter for Boosting {
@@ -96,8 +97,9 @@ impl ReduceScatter for Boosting {
 
     fn plan(&self, state: &mut State, offer: ExchangeOffer) -> Option<ExchangePlan<TreeRouting, TreeRequest>> {
         let rows = state.survey.as_ref().filter(|_| state.search.is_none())?.rows;
-        // The rows themselves bound the histograms of a level. Unlike those, they are the same at every step, so that a tree
-        // does not move between the coordinator and the workers and lose its cached histograms.
+        // Decide from the dataset size, which bounds the histograms of a level. Unlike the histogram size it is the
+        // same in every step, so a tree does not move between the coordinator and the workers and lose its cached
+        // histograms.
         let is_large = offer.is_worthwhile(rows.saturating_mul(self.schema.features.len() as u64 + 4));
         let evenly = |items: usize, request: TreeRequest| {
             let partitions = items.clamp(1, offer.workers as usize);
@@ -159,7 +161,7 @@ impl ReduceScatter for Boosting {
                 self.search_splits(request, chapters, histograms, cache)
             }
             (TreeRequest::Splits(request), None) => self.search_splits(request, chapters, Vec::new(), cache),
-            _ => Err(LearnError::Data("an owner received the partials of another step".into())),
+            _ => Err(LearnError::Data("a reduce-scatter owner received partial results from a different step".into())),
         }
     }
 
@@ -186,7 +188,8 @@ impl ReduceScatter for Boosting {
 }
 
 impl Boosting {
-    /// Distributes the questions of the next step to their owners. Returns `None` if the coordinator is the only owner.
+    /// Distributes the node queries of the next step to their owners. Returns `None` if the coordinator is the only
+    /// owner.
     fn plan_splits(&self, batch: &Batch, features: usize, rows: u64) -> Option<ExchangePlan<TreeRouting, TreeRequest>> {
         let (owners, range) = (batch.remote_owners()?, batch.range(&self.settings.limits, features));
         let slices: Vec<Range<usize>> = slice_features(range.len(), owners.partitions()).collect();
@@ -223,7 +226,7 @@ impl Boosting {
         Some(ExchangePlan { routing, tasks: requests.into_iter().map(create_task).collect() })
     }
 
-    /// Answers an owner's questions from its merged histograms and its cache.
+    /// Evaluates an owner's node queries, using its merged histograms and its cache.
     fn search_splits(
         &self,
         request: SplitRequest,
@@ -238,17 +241,18 @@ impl Boosting {
         let in_range = cache.iter_mut().filter(|((first, _), _)| range.contains(first));
         in_range.for_each(|(_, owner)| owner.retain(&keep));
         let mut histograms = histograms.into_iter();
-        // The questions about the slice and those about whole nodes, each with the tree and the placement of its answers.
+        // Group the queries by feature range: the owner's slice, or all features for whole nodes. Record the tree and
+        // placement of each for its result.
         let mut groups = BTreeMap::<(usize, usize), (Vec<_>, Vec<_>)>::new();
         for RoutedQuestion { question, placement, nodes } in questions {
             let features = if placement == NodePlacement::ByFeature { &slice } else { &range };
             let owner = cache.entry((features.start, features.end)).or_insert_with(|| Owner::new(features.clone()));
             if owner.needs(&question).len() > nodes {
-                return Err(LearnError::Data("the owner does not have the histogram of a parent node".into()));
+                return Err(LearnError::Data("the histogram of a parent node is missing from the owner's cache".into()));
             }
             let own: Vec<Histogram> = histograms.by_ref().take(nodes * self.settings.together).collect();
             if own.len() != nodes * self.settings.together || own.iter().any(|histogram| histogram.features() != features.len()) {
-                return Err(LearnError::Data("an owner received the histograms of other nodes than it was asked about".into()));
+                return Err(LearnError::Data("a reduce-scatter owner received histograms that do not match its request".into()));
             }
             let (labels, questions) = groups.entry((features.start, features.end)).or_default();
             labels.push((question.tree, placement));

@@ -1,4 +1,7 @@
-//! The rows of a node of few rows: they take less room than the sums of its cells, and say all that is below the node.
+//! Row-based representation of small nodes.
+//!
+//! For a node with few rows, the binned rows are smaller than its histogram. They also suffice to grow the whole
+//! subtree below the node without requesting more histograms.
 
 use super::CELLS;
 use super::grown::Rule;
@@ -7,31 +10,31 @@ use super::layout::{Binned, PER_WORD, turn};
 use super::sums::Cells;
 use crate::kernels::level::prefetch;
 
-/// Most rows that stay as they are.
+/// The upper limit on the number of rows in a small node.
 pub(super) const MOST: usize = 1_024;
-/// Bytes of a rounded gradient and hessian.
+/// The serialized size of a quantized gradient and Hessian.
 const PAIR: usize = 4;
 
-/// Rows with the bins of some features.
+/// The rows of a small node: their quantized gradients and their bins for a range of features.
 #[derive(Debug, Clone, Default)]
 pub struct Few {
     features: usize,
-    /// Row after row: gradient and hessian, then the bins of eight features a word.
+    /// The rows in row-major order. Each is one word for the gradient and Hessian, then one word per eight bins.
     words: Vec<u64>,
 }
 
 impl Few {
-    /// Without rows.
+    /// Creates an empty set of rows.
     pub fn new(features: usize) -> Self {
         Self { features, words: Vec::new() }
     }
 
-    /// Most rows of a node that are kept as rows: they take no more room than its cells.
+    /// Returns the maximum number of rows to store in this form, so that they take no more memory than a histogram.
     pub fn most(features: usize) -> usize {
         MOST.min(features * CELLS / (1 + features.div_ceil(PER_WORD)))
     }
 
-    /// Words from a row to the next.
+    /// Returns the number of words per row.
     pub(super) fn stride(&self) -> usize {
         1 + self.features.div_ceil(PER_WORD)
     }
@@ -41,17 +44,17 @@ impl Few {
         self.words.len() / self.stride()
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no rows.
     pub fn is_empty(&self) -> bool {
         self.words.is_empty()
     }
 
-    /// Row after row.
+    /// Returns the packed rows.
     pub(super) fn words(&self) -> &[u64] {
         &self.words
     }
 
-    /// Adds rows of a shard, `first` being the first feature here.
+    /// Appends rows of a shard. `first` is the index of the first feature to copy.
     pub fn add(&mut self, binned: &Binned, first: usize, pairs: &[u64], rows: &[u16]) {
         let (words, stride, at) = (&binned.words()[first / PER_WORD..], self.stride(), self.words.len());
         for row in rows.iter().map(|&row| usize::from(row)) {
@@ -62,6 +65,7 @@ impl Few {
         let new = &mut self.words[at..];
         new.chunks_exact_mut(stride).zip(rows).for_each(|(out, &row)| out[0] = pairs[usize::from(row)]);
         for (w, own) in (0..self.features).step_by(PER_WORD).enumerate() {
+            // Undo the swizzle that the shard's row-major layout applies to the bins.
             let turns = u64::from_le_bytes(std::array::from_fn(|k| turn(first + own + k)));
             let turns = turns & u64::MAX >> (8 * (own + PER_WORD).saturating_sub(self.features));
             for (out, &row) in new.chunks_exact_mut(stride).zip(rows) {
@@ -70,18 +74,19 @@ impl Few {
         }
     }
 
-    /// Whether all rows have the same gradient for their hessian, but for the rounding of both: nothing parts them.
+    /// Returns whether all rows have the same ratio of gradient to Hessian, up to quantization error. No split can
+    /// improve such a node.
     pub fn is_even(&self) -> bool {
         let [g, h] = self.total().map(|x| x as f64);
         let (rows, slope) = (self.rows() as f64, g.abs() + h);
         self.words.iter().step_by(self.stride()).all(|&pair| {
             let own = unpack(pair).map(|x| x as f64);
-            // Each of the two is off by less than a unit, and so is the mean of a row.
+            // The quantization error of each value, and therefore of their means, is less than one unit.
             (own[0] * h - own[1] * g).abs() * h <= slope * (h + own[1] * rows)
         })
     }
 
-    /// The same rows with a class in place of their gradients.
+    /// Replaces each row's gradient with `class`.
     #[must_use]
     pub fn of_class(mut self, class: i32) -> Self {
         let stride = self.stride();
@@ -89,7 +94,7 @@ impl Few {
         self
     }
 
-    /// The bin of a feature and the pair, row after row.
+    /// Returns each row's bin for `feature`, with its packed gradient and Hessian.
     pub(super) fn column(&self, feature: usize) -> impl Iterator<Item = (u8, u64)> {
         let (at, shift) = (1 + feature / PER_WORD, feature % PER_WORD * 8);
         self.words.chunks_exact(self.stride()).map(move |row| ((row[at] >> shift) as u8, row[0]))
@@ -115,12 +120,12 @@ impl Few {
         if self.is_empty() { *self = other } else { self.words.extend(other.words) }
     }
 
-    /// The sum of all rows.
+    /// Returns the gradient and Hessian sums of all rows.
     pub fn total(&self) -> Pair {
         unpack(self.words.iter().step_by(self.stride()).fold(0, |sum, pair| sum.wrapping_add(*pair)))
     }
 
-    /// The rows that go left and those that go right, by the bins of a feature.
+    /// Partitions the rows into the left and right child of a split.
     pub fn split(&self, feature: usize, rule: Rule, missing: u8) -> [Self; 2] {
         let (at, shift) = (1 + feature / PER_WORD, feature % PER_WORD * 8);
         let mut out = [Self::new(self.features), Self::new(self.features)];
@@ -131,7 +136,7 @@ impl Few {
         out
     }
 
-    /// Calls with the cell of every row and feature, counted from the first, and the row's pair.
+    /// Calls `visit` with the histogram cell index and the packed gradient pair of every row and feature.
     pub(super) fn each_cell(&self, mut with: impl FnMut(usize, u64)) {
         for row in self.words.chunks_exact(self.stride()) {
             for feature in 0..self.features {
@@ -141,10 +146,11 @@ impl Few {
         }
     }
 
-    /// The rows as bytes, in an order that depends on them alone.
+    /// Serializes the rows in a canonical order, independent of the order in which they were added.
     pub fn write(&self, out: &mut Vec<u8>) {
         let stride = self.stride();
-        // Keys are a row's gradient and hessian above its number: nearly always they settle the order.
+        // Sort by a key that has the gradient and Hessian above the row index. Full rows only need comparing on the
+        // rare ties.
         let key = |(pair, at): (&u64, u64)| (pair >> 32 << 48) | (pair & 0xffff) << 32 | at;
         let row = |key: &u64| &self.words[*key as u32 as usize * stride..][..stride];
         let mut keys: Vec<u64> = self.words.iter().step_by(stride).zip(0..).map(key).collect();
@@ -161,7 +167,7 @@ impl Few {
         }
     }
 
-    /// So many rows of [`Few::write`]; `None` if there are others.
+    /// Deserializes the output of [`SmallNodeRows::write`]. Returns `None` if the size is invalid.
     pub fn read(features: usize, rows: usize, bytes: &[u8]) -> Option<Self> {
         let mut out = Self::new(features);
         if rows > Self::most(features) || bytes.len() != rows * (PAIR + features) {
@@ -183,7 +189,7 @@ impl Few {
 }
 
 impl PartialEq for Few {
-    /// The same rows in any order.
+    /// Compares the rows regardless of their order.
     fn eq(&self, other: &Self) -> bool {
         let bytes = |few: &Self| {
             let mut out = Vec::new();
@@ -194,13 +200,13 @@ impl PartialEq for Few {
     }
 }
 
-/// The cells of a node's features, one after the other: those of eight features at once.
+/// Builds the histogram of a small node on demand, eight features at a time.
 pub struct Reader<'a> {
     few: &'a Few,
-    /// The word of features whose cells these are.
+    /// The group of eight features that `cells` currently holds.
     word: Option<usize>,
     cells: Vec<[u64; CELLS]>,
-    /// A bit for each cell with rows.
+    /// A bitset of the occupied cells.
     met: Vec<[u64; CELLS / 64]>,
 }
 
@@ -209,13 +215,13 @@ impl<'a> Reader<'a> {
         Self { few, word: None, cells: vec![[0; CELLS]; PER_WORD], met: vec![[0; CELLS / 64]; PER_WORD] }
     }
 
-    /// The cells of a feature; ascending ones are fast.
+    /// Returns the cells of a feature. Reading features in ascending order is fastest.
     pub(super) fn feature(&mut self, feature: usize) -> Cells<'_> {
         self.turn_to(feature / PER_WORD);
         Cells::Packed(&self.cells[feature % PER_WORD])
     }
 
-    /// The cells of a feature that have rows, ascending, in place of what is there.
+    /// Replaces `out` with the occupied bins of a feature and their sums, in ascending order.
     pub(super) fn met(&mut self, feature: usize, out: &mut Vec<(u8, Pair)>) {
         self.turn_to(feature / PER_WORD);
         out.clear();
@@ -235,12 +241,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Whether emptying all cells costs less than noting those with rows.
+    /// Returns whether there are so many rows that clearing all cells is cheaper than tracking the occupied ones.
     fn is_dense(&self) -> bool {
         self.few.words.len() > 24 * self.few.stride()
     }
 
-    /// Puts the rows into the cells of a word of features.
+    /// Builds the histograms of feature group `word`, unless they are already loaded.
     fn turn_to(&mut self, word: usize) {
         if self.word == Some(word) {
             return;
@@ -302,7 +308,8 @@ mod tests {
         x ^ x >> 29
     }
 
-    /// Numbers with gaps in all features but the last two, which have six and three categories.
+    /// Builds binned rows. The last two features have six and three categories, and the others are numeric, some with
+    /// missing values.
     fn rows(count: usize) -> (Bins, Binned, Vec<u64>) {
         let is_missing = |i: usize, j: usize| j.is_multiple_of(3) && number(i, j).is_multiple_of(7);
         let value = |i: usize, j: usize| (number(i, 50 + j) % [9, 40, 250][j % 3]) as f32;

@@ -1,5 +1,7 @@
-//! Trees in bins: what workers apply. Splits stand in the order in which they were taken; split `i` makes the nodes
-//! `2i + 1` (left) and `2i + 2`, node 0 is the root.
+//! Trees whose thresholds are bins. Workers apply them to binned rows during training.
+//!
+//! Splits are stored in the order in which they were applied. Node 0 is the root, and split `i` creates nodes `2i + 1`
+//! (left) and `2i + 2` (right).
 
 use serde::{Deserialize, Serialize};
 
@@ -7,35 +9,35 @@ use super::CELLS;
 use super::bins::Bins;
 use super::layout::Binned;
 
-/// A node is split in two.
+/// The split of a node on a bin column.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Split {
-    /// The node.
+    /// The node that is split.
     pub node: u32,
-    /// The feature that decides.
+    /// The bin column to split on.
     pub feature: u32,
-    /// How.
+    /// The bins that go left.
     pub rule: Rule,
-    /// What the split gains: twice the objective's decrease.
+    /// The split gain: twice the reduction in the objective.
     pub gain: f64,
 }
 
-/// Which bins go left.
+/// The set of bins that a split sends to the left child.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rule {
-    /// Those up to a bin.
+    /// A numeric split: all bins up to a threshold.
     Below {
         /// The last bin that goes left.
         bin: u8,
         /// Whether missing values go left.
         missing_left: bool,
     },
-    /// A set of bins, the missing one among them or not.
+    /// A categorical split: a bitset of bins, which may include the missing-value bin.
     Among([u64; CELLS / 64]),
 }
 
 impl Rule {
-    /// Whether a bin goes left; `missing` is the feature's bin of missing values.
+    /// Returns whether `bin` goes left. `missing` is the feature's missing-value bin.
     #[inline(always)]
     pub fn goes_left(self, bin: u8, missing: u8) -> bool {
         match self {
@@ -45,14 +47,16 @@ impl Rule {
         }
     }
 
-    /// The bins that go right, of a threshold; `missing` is the feature's bin of missing values, its last one.
+    /// Returns the range of bins that go right, or `None` for a categorical split. `missing` is the feature's
+    /// missing-value bin, which is its last.
     pub(super) fn right(self, missing: u8) -> Option<Span> {
         let Rule::Below { bin, missing_left } = self else { return None };
         Some(Span::new(bin + 1, missing - bin - u8::from(missing_left)))
     }
 }
 
-/// Bins that follow each other, in the form that registers compare: moved so that the first is the least signed byte.
+/// A contiguous range of bins, encoded so that membership takes one signed byte comparison in SIMD code. Adding `shift`
+/// maps the first bin to `i8::MIN`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Span {
     pub shift: i8,
@@ -70,28 +74,28 @@ impl Span {
     }
 }
 
-/// A finished tree.
+/// A finished tree with bin thresholds.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Grown {
-    /// In the order in which they were taken.
+    /// The splits, in the order in which they were committed.
     pub splits: Vec<Split>,
-    /// Of each split, its number among those that workers applied while the tree grew.
+    /// For each split, its index among the splits that workers applied during growth, which include speculative ones.
     pub taken: Vec<u32>,
-    /// What a leaf adds to the score, by node; of other nodes 0.
+    /// The leaf value of each node, or 0 for internal nodes.
     pub values: Vec<f64>,
-    /// Weight of the rows of a node, by node.
+    /// The total sample weight of each node.
     pub covers: Vec<f64>,
-    /// Rows of a node, by node.
+    /// The number of rows in each node.
     pub rows: Vec<u64>,
 }
 
 impl Grown {
-    /// The split of each node; `None` of a leaf.
+    /// Returns the split index of each node, or `None` for a leaf.
     pub fn split_of(&self) -> Vec<Option<u32>> {
         split_of(&self.splits)
     }
 
-    /// A node's number while the tree grew.
+    /// Returns the index that `node` had during growth, before uncommitted speculative splits were removed.
     pub fn node_then(&self, node: usize) -> usize {
         match node.checked_sub(1) {
             None => 0,
@@ -99,13 +103,13 @@ impl Grown {
         }
     }
 
-    /// How many splits have to be applied that all its nodes are there.
+    /// Returns how many of the growth-time splits a worker must have applied to have all nodes of this tree.
     pub fn splits_then(&self) -> usize {
         self.taken.iter().max().map_or(0, |last| *last as usize + 1)
     }
 }
 
-/// The split of each node; `None` of a leaf.
+/// Returns the split index of each node, or `None` for a leaf.
 pub fn split_of(splits: &[Split]) -> Vec<Option<u32>> {
     let mut out = vec![None; 2 * splits.len() + 1];
     for (i, split) in splits.iter().enumerate() {
@@ -114,7 +118,7 @@ pub fn split_of(splits: &[Split]) -> Vec<Option<u32>> {
     out
 }
 
-/// Leaf of a binned row.
+/// Returns the leaf that a binned row falls into.
 pub fn leaf_of(splits: &[Split], split_of: &[Option<u32>], bins: &Bins, binned: &Binned, row: usize) -> usize {
     let mut node = 0;
     while let Some(i) = split_of[node] {

@@ -1,10 +1,13 @@
-//! How a tree grows at the coordinator: which nodes are asked about, and which splits are taken.
+//! Tree growth on the coordinator: decides which nodes to evaluate and which splits to apply.
 //!
-//! Of two siblings only the smaller is built from rows, the other is parent − sibling. Depth-wise growth takes all
-//! splits of a level. Leaf-wise growth takes the best split of all leaves, one after the other; so that a tree costs few
-//! steps all the same, a step also asks about the children of splits that are likely to be taken soon ([`ahead`]), and
-//! those that turn out not to be are left out of the finished tree. Histograms are never encoded: a tree that goes on from a checkpoint asks for both siblings
-//! once.
+//! A node query requests the best splits of the root or of two siblings. With histogram subtraction, only the smaller
+//! sibling's histogram is built from rows, and the larger one is the parent minus that.
+//!
+//! Depth-wise growth applies all splits of a level. Leaf-wise growth repeatedly applies the best split of any leaf. To
+//! save steps, it also applies promising splits speculatively ([`best_first_lookahead`]), and omits those that are
+//! never committed from the finished tree.
+//!
+//! Cached histograms are not checkpointed, so a tree that resumes from a checkpoint requests both siblings once.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,41 +22,44 @@ use super::partial::LeafSum;
 use super::ranges::{Answer, Open, Owner, Parent, Question, Rules, may_split};
 use super::split::{self, Candidate, Scale, Sides, leaf_value};
 
-/// A tree under way.
+/// The coordinator's state for a tree that is being grown.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Growing {
-    /// Number of the tree.
+    /// The tree index.
     pub tree: u32,
-    /// Units of gradients and hessians.
+    /// The gradient quantization scale.
     pub scale: Scale,
-    /// Splits so far, those ahead of their time among them.
+    /// The splits applied so far, including speculative ones.
     pub splits: Vec<Split>,
     nodes: Vec<Node>,
+    /// The pending node queries.
     asked: Vec<Asked>,
-    /// Once no question is open: the splits that are taken, in the order in which they are.
+    /// The committed splits, in order. This is final once no query is pending.
     taken: Vec<u32>,
-    /// Whether the root has no split because of `min_data_per_group`.
+    /// Whether `min_data_per_group` prevented the root from being split.
     pub is_held_back: bool,
 }
 
-/// A node of it.
+/// A node of a growing tree.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Node {
     depth: u32,
     rows: u64,
-    /// `None` of a root that was not seen.
+    /// The gradient and Hessian sums, or `None` for a root that has not been evaluated.
     total: Option<Pair>,
+    /// The bounds on leaf values that monotone constraints impose.
     bounds: [f64; 2],
-    /// Features of the splits above.
+    /// The features of the splits above this node, for interaction constraints.
     used: Vec<u32>,
-    /// Added to `l2` if it is a leaf: its parent split many categories.
+    /// The extra L2 penalty that applies if this node is a leaf. It comes from a high-cardinality categorical split of
+    /// its parent.
     more_l2: f64,
     best: Option<Candidate>,
-    /// Its split, once it has one.
+    /// The index of its split, once applied.
     split: Option<u32>,
 }
 
-/// Nodes that are asked about together.
+/// Two siblings, or the root alone, that are waiting to be evaluated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Asked {
     parent: Option<u32>,
@@ -62,7 +68,8 @@ struct Asked {
 }
 
 impl Growing {
-    /// A root that is asked about; one without gradients is a leaf at once.
+    /// Creates a tree whose root is pending. If all gradients or all Hessians are zero, the tree is complete as a
+    /// single leaf.
     pub fn new(tree: u32, scale: Scale) -> Self {
         let root = Node {
             depth: 0,
@@ -79,12 +86,12 @@ impl Growing {
         Self { tree, scale, splits: Vec::new(), nodes: vec![root], asked, taken: Vec::new(), is_held_back: false }
     }
 
-    /// How many questions are open; none: the tree has all its splits.
+    /// Returns the number of pending node queries. Zero means that the tree is fully grown.
     pub fn open(&self) -> usize {
         self.asked.len()
     }
 
-    /// An open question.
+    /// Returns the pending node query at index `at`.
     pub fn question(&self, at: usize) -> Question {
         let Asked { parent, small, large } = self.asked[at];
         let open = |number: u32| {
@@ -107,13 +114,13 @@ impl Growing {
         Question { tree: self.tree, scale: self.scale, parent, nodes }
     }
 
-    /// Returns the nodes whose children are being asked about, or may be later.
+    /// Returns the nodes whose children are being evaluated, or may be later.
     pub(super) fn list_possible_parents(&self) -> impl Iterator<Item = u32> {
         let candidates = self.nodes.iter().zip(0..).filter(|(node, _)| node.best.is_some()).map(|(_, number)| number);
         candidates.chain(self.asked.iter().filter_map(|asked| asked.parent))
     }
 
-    /// Takes in what the owner of a range answered. Answers may come in any order.
+    /// Records the results for one feature range, retaining each node's best split. Results may arrive in any order.
     pub fn hear(&mut self, answers: Vec<Answer>) {
         for answer in answers {
             let node = &mut self.nodes[answer.node as usize];
@@ -128,7 +135,8 @@ impl Growing {
         }
     }
 
-    /// Ends the first questions, about which all owners were heard; takes splits when no question is left.
+    /// Completes the first `count` node queries, once all feature ranges have reported. Applies the next splits when no
+    /// query remains.
     pub fn close(&mut self, rules: Rules<'_>, owners: &mut [Owner], questions: usize) {
         for asked in self.asked.drain(..questions) {
             for number in [asked.small, asked.large] {
@@ -142,7 +150,7 @@ impl Growing {
         }
     }
 
-    /// Takes splits until there are questions or nothing is left to take.
+    /// Applies splits until there are new node queries or the tree is complete.
     fn advance(&mut self, rules: Rules<'_>, owners: &mut [Owner]) {
         loop {
             let chosen = match rules.settings.growth {
@@ -161,12 +169,13 @@ impl Growing {
                 return;
             }
         }
-        // The tree has all its splits.
+        // The tree is fully grown.
         self.nodes.iter_mut().for_each(|n| n.best = None);
         owners.iter_mut().for_each(|owner| owner.forget_tree(self.tree));
     }
 
-    /// Nodes of a level that are split, ascending: all, or where there is no room those that gain most.
+    /// Returns the nodes to split in depth-wise growth, in ascending order. If `max_leaves` does not allow all of them,
+    /// it takes those with the highest gain.
     fn level(&mut self, settings: &Settings) -> Vec<Chosen> {
         let room = (settings.max_leaves as usize).saturating_sub(self.splits.len() + 1);
         let mut open: Vec<(f64, u32)> =
@@ -181,7 +190,7 @@ impl Growing {
         chosen
     }
 
-    /// Nodes that are split next where the best split of all leaves is taken, one after the other.
+    /// Returns the nodes to split next in leaf-wise growth.
     fn best_first(&mut self, settings: &Settings) -> Vec<Chosen> {
         let most = (settings.max_leaves as usize).saturating_sub(1);
         let gain = |node: &Node| match node.split {
@@ -194,7 +203,8 @@ impl Growing {
         chosen
     }
 
-    /// Splits a node, and asks about its children if the tree may go on there; gives whether it does.
+    /// Applies a node's best split, and queues its children if they may be split further. Returns whether it queued
+    /// them.
     fn split(&mut self, rules: Rules<'_>, number: u32, goes_on: bool) -> bool {
         let settings = rules.settings;
         let node = &mut self.nodes[number as usize];
@@ -231,18 +241,18 @@ impl Growing {
         goes_on
     }
 
-    /// How many leaves the tree has.
+    /// Returns the number of leaves, counting only committed splits.
     pub fn leaf_count(&self) -> usize {
         self.taken.len() + 1
     }
 
-    /// The nodes of the finished tree, in its order, by their numbers here.
+    /// Returns the growth-time index of each node of the finished tree.
     fn numbers(&self) -> Vec<u32> {
         let children = self.taken.iter().flat_map(|split| [2 * split + 1, 2 * split + 2]);
         std::iter::once(0).chain(children).collect()
     }
 
-    /// The splits of the finished tree, in its numbers.
+    /// Returns the committed splits, with their nodes renumbered for the finished tree.
     fn finished(&self, numbers: &[u32]) -> Vec<Split> {
         let mut place = vec![0; self.nodes.len()];
         numbers.iter().enumerate().for_each(|(place_of, number)| place[*number as usize] = place_of as u32);
@@ -250,33 +260,34 @@ impl Growing {
         splits.map(|split| Split { node: place[split.node as usize], ..split }).collect()
     }
 
-    /// Leaves of the tree: in the order of the finished one, by their numbers here.
+    /// Returns the growth-time indices of the leaves, in the order of the finished tree.
     pub fn leaves(&self) -> Vec<u32> {
         let numbers = self.numbers();
         let split_of = split_of(&self.finished(&numbers));
         numbers.into_iter().zip(split_of).filter(|(_, split)| split.is_none()).map(|(number, _)| number).collect()
     }
 
-    /// The same of a tree that tells classes apart: a tree for each of them, from a sum a leaf and class.
+    /// Like [`Self::finish`], but for a multiclass tree. Returns one tree per class.
     ///
     /// # Errors
-    /// The sums are not those.
+    /// Returns an error unless there is one sum per leaf and class.
     pub fn finish_classes(&self, base: &[f64], unit: f64, sums: &[LeafSum]) -> Result<Vec<Grown>, LearnError> {
         if self.leaf_count() * base.len() != sums.len() {
-            return Err(LearnError::Data(format!("{} sums came for {} leaves", sums.len(), self.leaf_count())));
+            return Err(LearnError::Data(format!("received {} leaf sums for {} leaves", sums.len(), self.leaf_count())));
         }
         Ok(classes::part(&self.finished(&self.numbers()), &self.taken, base, unit, sums))
     }
 
-    /// The finished tree from the exact sums of its leaves, in their order; `unit` is what their weights were multiplied with.
+    /// Builds the finished tree from the exact sums of its leaves. `weight_scale` is the factor that was applied to the
+    /// sample weights.
     ///
     /// # Errors
-    /// The sums are not one for each leaf.
+    /// Returns an error unless there is one sum per leaf.
     pub fn finish(&self, settings: &Settings, unit: f64, sums: &[LeafSum]) -> Result<Grown, LearnError> {
         let numbers = self.numbers();
         let splits = self.finished(&numbers);
         if self.leaf_count() != sums.len() {
-            return Err(LearnError::Data(format!("{} sums came for {} leaves", sums.len(), self.leaf_count())));
+            return Err(LearnError::Data(format!("received {} leaf sums for {} leaves", sums.len(), self.leaf_count())));
         }
         let (nodes, taken) = (numbers.len(), self.taken.clone());
         let mut out = Grown { splits, taken, values: vec![0.0; nodes], covers: vec![0.0; nodes], rows: vec![0; nodes] };
@@ -299,7 +310,8 @@ impl Growing {
     }
 }
 
-/// Bounds of the children: on either side of the middle, where the feature is monotone.
+/// Returns the leaf value bounds of both children. Under a monotone constraint, the midpoint of the two child values
+/// separates them.
 fn child_bounds(settings: &Settings, node: &Node, best: &Candidate, scale: Scale) -> [[f64; 2]; 2] {
     let monotone = settings.regularization.monotone.get(best.feature as usize).copied().unwrap_or(0);
     if monotone == 0 || !matches!(best.rule, Rule::Below { .. }) {

@@ -1,8 +1,9 @@
-//! Histograms of a node: per feature and bin the sums of rounded gradients and hessians, as integers.
+//! Gradient histograms: for each feature and bin, the integer sums of the quantized gradients and Hessians of a node.
 //!
-//! A row's pair is one word, (gradient << 32) + hessian, so that a cell costs one load, one addition and one store.
-//! With |gradient| and hessian at most [`UNITS`] the halves of a cell cannot overflow before [`FLUSH`] rows; then
-//! they go to pairs of i64. Sums of integers commute: order, grouping and instruction set cannot show.
+//! A row's gradient pair is packed into one word, (gradient << 32) + Hessian, so updating a cell takes one load, one
+//! addition and one store. Both magnitudes are at most [`MAX_QUANTIZED`], so neither half can overflow within
+//! [`MAX_PACKED_ROWS`] rows. Beyond that, cells are flushed to pairs of `i64`. Integer sums commute, so the result does
+//! not depend on order, grouping or instruction set.
 
 use std::ops::Range;
 
@@ -12,24 +13,25 @@ use super::sums::Sums;
 use super::{CELLS, MOST_ROWS};
 use crate::kernels::level::prefetch;
 
-/// Largest rounded gradient and hessian.
+/// The largest magnitude of a quantized gradient or Hessian.
 pub const UNITS: i32 = 32_766;
-/// Rows that a packed cell can take: 65,536 · 32,766 < 2³¹.
+/// The number of rows that a packed cell can hold without overflow: 65,536 · 32,766 < 2³¹.
 pub const FLUSH: usize = MOST_ROWS;
-/// Rows by which memory is asked ahead.
+/// The prefetch distance, in rows.
 const AHEAD: usize = 24;
-/// Words of a block of features: 32 KiB of cells stay in the first cache. Twice as many took twice as long a cell on a Zen 2.
+/// The number of bin words per block of features. Their 32 KiB of cells fit in the L1 cache. With twice as many, each
+/// cell update took twice as long on Zen 2.
 const BLOCK: usize = 2;
-/// Rows that go through the blocks of half a line one after the other: they stay in the second cache.
+/// The number of rows that pass through consecutive feature blocks together, so that they stay in the L2 cache.
 const TOGETHER: usize = 2_048;
-/// Rows of a node on a shard from which they are added at once: fewer wait in a queue until they are worth bringing
-/// the node's cells into the cache.
+/// A node with at least this many rows in a shard is added directly. Fewer rows are queued until it is worth loading
+/// the node's cells into cache.
 const AT_ONCE: usize = 1_024;
-/// Rows of a queue.
+/// The capacity of the queue, in rows.
 const QUEUE: usize = 1_536;
-/// Most words of a row that waits.
+/// The maximum row width, in words, for which rows are queued.
 const QUEUED_WORDS: usize = 8;
-/// Rows of a queue in order.
+/// The row indices 0, 1, 2, ..., for adding contiguous rows.
 static IN_ORDER: [u16; QUEUE] = {
     let mut out = [0; QUEUE];
     let mut i = 0;
@@ -40,59 +42,60 @@ static IN_ORDER: [u16; QUEUE] = {
     out
 };
 
-/// A rounded gradient and hessian as one word.
+/// Packs a quantized gradient and Hessian into one word.
 #[inline(always)]
 pub fn pack(gradient: i32, hessian: i32) -> u64 {
     ((i64::from(gradient) << 32) + i64::from(hessian)) as u64
 }
 
-/// Sums of at most [`FLUSH`] rows as one word.
+/// Packs the sums of at most [`MAX_PACKED_ROWS`] rows into one word.
 #[inline(always)]
 pub fn pack_sums(sums: Pair) -> u64 {
     ((sums[0] << 32) + sums[1]) as u64
 }
 
-/// The sums in a packed cell.
+/// Returns the gradient and Hessian sums in a packed cell.
 #[inline(always)]
 pub fn unpack(cell: u64) -> [i64; 2] {
     [i64::from((cell >> 32) as i32), i64::from(cell as u32)]
 }
 
-/// Sums of a cell: gradients and hessians in units.
+/// The sums of quantized gradients and Hessians, in that order.
 pub type Pair = [i64; 2];
 
-/// Which features a histogram is of.
+/// The features for which a histogram is built.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Features {
-    /// All.
+    /// All features.
     All,
-    /// Some, ascending: the others' cells stay 0.
+    /// The listed features, in ascending order. The cells of all others stay 0.
     Some(Vec<u32>),
 }
 
-/// A histogram that rows are added to.
+/// An accumulator for the gradient histogram of one node over a range of features.
 #[derive(Debug, Clone, Default)]
 pub struct Histogram {
-    /// The first feature, the first one of a word.
+    /// The index of the first feature. It is a multiple of eight.
     first: usize,
     features: usize,
     rows: u64,
     packed: Vec<u64>,
-    /// Whether the packed cells of a feature stand as rows have them: [`turn`].
+    /// Whether `packed` is indexed by swizzled bins, as they are stored in the rows. See [`bin_swizzle`].
     turned: bool,
-    /// Rows in `packed`.
+    /// The number of rows in `packed`.
     pending: usize,
-    /// Empty until something is flushed.
+    /// The flushed sums. Empty until the first flush.
     wide: Vec<Pair>,
     queue: Queue,
-    /// All rows, as long as they are few; then there is nothing else.
+    /// All rows, while the node is small. The other buffers are empty in that case.
     few: Few,
-    /// The features of [`Features::Some`]. Rows that were few add to the cells of all features, so the others are cleared at the
-    /// end; otherwise the encoded histogram would depend on the order in which shards were added.
+    /// The features of [`HistogramFeatures::Some`]. Rows from `small_rows` are added to the cells of all features, so
+    /// the others are cleared at the end. Otherwise the encoded histogram would depend on the order in which shards
+    /// were added.
     selected: Option<Vec<u32>>,
 }
 
-/// Rows that wait: their bins and pairs.
+/// The bins and gradient pairs of rows that are waiting to be added.
 #[derive(Debug, Clone, Default)]
 struct Queue {
     stride: usize,
@@ -111,21 +114,21 @@ impl Queue {
 }
 
 impl Histogram {
-    /// Without rows.
+    /// Creates an empty histogram.
     pub fn new(features: usize) -> Self {
         Self { features, few: Few::new(features), ..Self::default() }
     }
 
-    /// Without rows, of a range of features that begins with a word.
+    /// Creates an empty histogram for a range of features.
     ///
     /// # Panics
-    /// If it does not.
+    /// Panics unless the range starts at a multiple of eight.
     pub fn of_range(range: Range<usize>) -> Self {
-        assert!(range.start.is_multiple_of(PER_WORD), "a range of whole words");
+        assert!(range.start.is_multiple_of(PER_WORD), "the feature range must start at a word boundary");
         Self { first: range.start, ..Self::new(range.len()) }
     }
 
-    /// From sums: `CELLS` per feature.
+    /// Creates a histogram from existing sums.
     pub fn of_sums(features: usize, rows: u64, sums: Sums) -> Self {
         let empty = Self { rows, ..Self::new(features) };
         match sums {
@@ -135,7 +138,7 @@ impl Histogram {
         }
     }
 
-    /// Most bytes that a histogram of so many features takes, but for rows that wait.
+    /// Returns the maximum size in bytes of a histogram of `features` features, excluding queued rows.
     pub fn most_bytes(features: usize) -> usize {
         features * CELLS * (size_of::<u64>() + size_of::<Pair>())
     }
@@ -145,17 +148,17 @@ impl Histogram {
         self.features
     }
 
-    /// Rows that were added.
+    /// Returns the number of rows added.
     pub fn rows(&self) -> u64 {
         self.rows
     }
 
-    /// Adds rows of a shard; a row that stands twice counts twice.
+    /// Adds rows of a shard. A row that is listed twice counts twice.
     ///
     /// # Panics
-    /// If a row is not in `binned` or has no pair.
+    /// Panics if a row is out of bounds for `binned` or `pairs`.
     pub fn add(&mut self, binned: &Binned, pairs: &[u64], rows: &[u16], features: &Features) {
-        assert!(self.first + self.features <= binned.features(), "rows with these features");
+        assert!(self.first + self.features <= binned.features(), "the shard has fewer features than the histogram");
         self.rows += rows.len() as u64;
         if let (Features::Some(list), None) = (features, &self.selected) {
             self.selected = Some(list.clone());
@@ -183,12 +186,12 @@ impl Histogram {
         }
     }
 
-    /// Whether all rows can be kept as they are, `more` of them new.
+    /// Returns whether all rows can stay in row form, `new_rows` of which are not in `small_rows` yet.
     fn is_few(&self, more: usize) -> bool {
         self.rows <= Few::most(self.features) as u64 && (self.few.rows() + more) as u64 == self.rows
     }
 
-    /// Adds rows that were few to their cells.
+    /// Moves the rows of `small_rows` into the histogram cells.
     fn spread(&mut self) {
         let few = std::mem::replace(&mut self.few, Few::new(self.features));
         if few.is_empty() {
@@ -200,7 +203,7 @@ impl Histogram {
         add_all(self.features, bins, &pairs, &IN_ORDER[..pairs.len()], &mut self.packed);
     }
 
-    /// Lets a few rows wait.
+    /// Appends rows to the queue, draining it first if they do not fit.
     fn queue(&mut self, binned: &Binned, pairs: &[u64], rows: &[u16]) {
         let stride = binned.stride();
         if self.queue.pairs.len() + rows.len() > QUEUE {
@@ -218,7 +221,7 @@ impl Histogram {
         self.queue.pairs.extend(rows.iter().map(|&row| pairs[usize::from(row)]));
     }
 
-    /// Adds the rows that wait.
+    /// Adds the queued rows to the cells.
     fn drain(&mut self) {
         let mut queue = std::mem::take(&mut self.queue);
         if queue.pairs.is_empty() {
@@ -233,7 +236,7 @@ impl Histogram {
         self.queue = queue;
     }
 
-    /// Makes packed cells ready for so many rows, with bins turned or not.
+    /// Prepares the packed cells for `rows` more rows in the given bin order, flushing them if they could overflow.
     fn make_room(&mut self, rows: usize, turned: bool) {
         let cells = self.features.div_ceil(PER_WORD) * PER_WORD * CELLS;
         if self.packed.len() < cells {
@@ -246,7 +249,7 @@ impl Histogram {
         self.pending += rows;
     }
 
-    /// Puts packed cells where rows have them, or in the order of bins.
+    /// Reorders the packed cells into swizzled or natural bin order.
     fn turn(&mut self, turned: bool) {
         if self.turned == turned {
             return;
@@ -262,7 +265,7 @@ impl Histogram {
         }
     }
 
-    /// Has all rows in their cells, in the order of bins.
+    /// Normalizes the histogram: drains the queue, restores the natural bin order, and clears unselected features.
     pub(super) fn settle(&mut self) {
         self.drain();
         self.turn(false);
@@ -275,7 +278,7 @@ impl Histogram {
         self.selected = None;
     }
 
-    /// Returns the histogram of some features of a settled histogram, counted from its first feature.
+    /// Returns a subrange of the features of a normalized histogram, relative to its first feature.
     pub(super) fn slice(&self, features: Range<usize>) -> Self {
         let count = features.len();
         let sums = match (self.few(), self.words()) {
@@ -284,14 +287,14 @@ impl Histogram {
             (None, None) => Sums::of_pairs(features.flat_map(|j| self.feature(j)).collect(), self.rows),
         };
         let mut out = Self::of_sums(count, self.rows, sums);
-        // Fewer features have fewer cells, which may now be smaller than the rows.
+        // With fewer features, the histogram may now be smaller than the rows.
         if !out.is_few(0) {
             out.spread();
         }
         out
     }
 
-    /// The same after [`Histogram::settle`].
+    /// Returns this histogram after [`Histogram::normalize`], cloning it only if necessary.
     pub(super) fn settled(&self) -> std::borrow::Cow<'_, Self> {
         if self.queue.pairs.is_empty() && !self.turned && self.selected.is_none() {
             return std::borrow::Cow::Borrowed(self);
@@ -304,9 +307,9 @@ impl Histogram {
     /// Adds another histogram of the same features.
     ///
     /// # Panics
-    /// If it is of other features.
+    /// Panics if the numbers of features differ.
     pub fn merge(&mut self, mut other: Self) {
-        assert_eq!(self.features, other.features, "histograms of the same features");
+        assert_eq!(self.features, other.features, "cannot merge histograms of different features");
         self.rows += other.rows;
         if self.selected.is_none() && other.selected.is_some() {
             (self.selected, self.first) = (other.selected.take(), other.first);
@@ -341,12 +344,12 @@ impl Histogram {
         }
     }
 
-    /// All rows, if they are few.
+    /// Returns the rows, if the node is small enough to be stored as rows.
     pub(super) fn few(&self) -> Option<&Few> {
         self.is_few(0).then_some(&self.few)
     }
 
-    /// The same with rows in their cells however few they are.
+    /// Returns a normalized copy that uses cells even if the node is small.
     pub(super) fn spread_out(&self) -> Self {
         let mut out = self.clone();
         out.spread();
@@ -354,7 +357,7 @@ impl Histogram {
         out
     }
 
-    /// The sums, `CELLS` per feature; rows that are few stay as they are.
+    /// Converts the histogram to its final sums. A small node stays in row form.
     pub fn into_sums(mut self) -> Sums {
         if self.is_few(0) {
             return Sums::Few(self.few);
@@ -368,13 +371,13 @@ impl Histogram {
         Sums::Wide(self.wide)
     }
 
-    /// The cells of all features a word each, of a histogram that is settled; `None` of more rows than words can take.
+    /// Returns the packed cells of a normalized histogram, or `None` if its sums are not entirely in packed form.
     pub(super) fn words(&self) -> Option<&[u64]> {
         let count = self.features * CELLS;
         (self.wide.is_empty() && self.packed.len() >= count).then(|| &self.packed[..count])
     }
 
-    /// The sums of a feature's cells, of a histogram that is settled.
+    /// Returns the sums of one feature of a normalized histogram.
     pub(super) fn feature(&self, feature: usize) -> [Pair; CELLS] {
         let mut out = [[0; 2]; CELLS];
         let range = feature * CELLS..(feature + 1) * CELLS;
@@ -391,6 +394,7 @@ impl Histogram {
         out
     }
 
+    /// Moves the packed sums into the `i64` cells.
     fn flush(&mut self) {
         if self.pending == 0 {
             return;
@@ -409,17 +413,17 @@ impl Histogram {
     }
 }
 
-/// Bins by rows.
+/// A view of row-major packed bins.
 #[derive(Clone, Copy)]
 struct Bins<'a> {
     words: &'a [u64],
-    /// Words from a row to the next.
+    /// The number of words per row.
     stride: usize,
-    /// The word of a row that the histogram begins with.
+    /// The offset within a row of the histogram's first word.
     first: usize,
 }
 
-/// Every feature, in blocks whose cells stay in the cache.
+/// Adds rows to the cells of all features, in blocks of features whose cells fit in cache.
 fn add_all(features: usize, bins: Bins<'_>, pairs: &[u64], rows: &[u16], cells: &mut [u64]) {
     let words = features.div_ceil(PER_WORD);
     for half in (0..words).step_by(HALF) {
@@ -435,7 +439,7 @@ fn add_all(features: usize, bins: Bins<'_>, pairs: &[u64], rows: &[u16], cells: 
     }
 }
 
-/// A block of one or two words of features over some rows.
+/// A block of one or two bin words (up to 16 features) over a chunk of rows.
 #[derive(Clone, Copy)]
 struct Block<'a> {
     bins: &'a [u64],
@@ -445,9 +449,9 @@ struct Block<'a> {
     rows: &'a [u16],
 }
 
-/// Cells of a line of the cache.
+/// The number of packed cells per cache line.
 const LINE: usize = 8;
-/// Cells of the features of a word.
+/// The number of cells for the eight features of one bin word.
 const WORD_CELLS: usize = PER_WORD * CELLS;
 
 impl Block<'_> {
@@ -472,18 +476,18 @@ impl Block<'_> {
         }
     }
 
-    /// `WORDS` words of features, of which the last has `LAST`.
+    /// Adds the rows for `WORDS` bin words, the last of which has `LAST` features.
     #[inline(never)]
     fn add<const WORDS: usize, const LAST: usize>(self, cells: &mut [u64]) {
         let (cells, _) = cells.as_chunks_mut::<WORD_CELLS>();
-        let cells: &mut [[u64; WORD_CELLS]; WORDS] = cells.try_into().expect("cells of the block's words");
+        let cells: &mut [[u64; WORD_CELLS]; WORDS] = cells.try_into().expect("the cells match the block's word count");
         for (i, &row) in self.rows.iter().enumerate() {
             let next = usize::from(self.rows[(i + AHEAD).min(self.rows.len() - 1)]);
             prefetch(self.bins.as_ptr().wrapping_add(next * self.stride + self.first));
             prefetch(self.pairs.as_ptr().wrapping_add(next));
             let pair = self.pairs[usize::from(row)];
             let at = usize::from(row) * self.stride + self.first;
-            let words: [u64; WORDS] = self.bins[at..at + WORDS].try_into().expect("a slice of this length");
+            let words: [u64; WORDS] = self.bins[at..at + WORDS].try_into().expect("the slice has `WORDS` elements");
             for w in 0..WORDS {
                 for k in 0..if w + 1 == WORDS { LAST } else { PER_WORD } {
                     let bin = (words[w] >> (8 * k)) as usize & (CELLS - 1);
@@ -495,7 +499,7 @@ impl Block<'_> {
     }
 }
 
-/// Some features, one by one, as far as they are in a range.
+/// Adds rows to the cells of those `features` that are in `range`, one column at a time.
 fn add_some(binned: &Binned, pairs: &[u64], rows: &[u16], features: &[u32], range: Range<usize>, cells: &mut [u64]) {
     for feature in features.iter().map(|&j| j as usize).filter(|j| range.contains(j)) {
         let (column, turn) = (binned.column(feature), turn(feature));

@@ -1,21 +1,21 @@
-//! How much a model of trees makes of each feature.
+//! Feature importance of tree ensembles: total gain, total cover and split count, as in XGBoost.
 
 use serde::{Deserialize, Serialize};
 
 use super::model::TreeModel;
 
-/// Three measures of a feature.
+/// The importance of one feature.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Importance {
-    /// What its splits gained.
+    /// The total gain of its splits.
     pub gain: f64,
-    /// Weight of the training rows that came to its splits, all splits together ([`super::tree::Tree::cover`]).
+    /// The total weight of the training rows that reached its splits ([`super::tree::DecisionTree::cover`]).
     pub cover: f64,
-    /// Its splits.
+    /// The number of its splits.
     pub splits: u64,
 }
 
-/// The importance of each of `features` features.
+/// Returns the importance of each of the model's `features` features.
 pub fn importance(model: &TreeModel, features: usize) -> Vec<Importance> {
     let mut out = vec![Importance::default(); features];
     for tree in &model.trees {

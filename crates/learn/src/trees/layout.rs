@@ -1,4 +1,5 @@
-//! Bins of a shard, twice: by rows for histograms, by columns for partitions.
+//! Memory layout of a binned shard. The bins are stored twice: row-major for building histograms, and column-major for
+//! partitioning rows.
 
 use std::ops::Range;
 
@@ -9,38 +10,39 @@ use crate::shard::{EncodedShard, Schema};
 use super::bins::{Bins, bin_column};
 use super::sparse::layout::SparseBins;
 
-/// Features of a word.
+/// The number of one-byte bins in a 64-bit word.
 pub const PER_WORD: usize = 8;
 
 /// Rows that are transposed together, so that their output stays in the CPU cache.
 const TILE_ROWS: usize = 512;
 
-/// A line of the cache, so that no row is spread over more lines than it must be.
+/// One aligned cache line, so that a row spans as few lines as possible.
 #[derive(Debug, Clone, Copy)]
 #[repr(align(64))]
 struct Line([u64; 8]);
 
-/// Words of half a line: histograms take in as many at once.
+/// The number of words in half a cache line. Histograms process this many words per chunk of rows.
 pub(super) const HALF: usize = 4;
 
-/// What a feature's bins are XORed with in the rows. Where most rows have one bin of many features (missing values,
-/// zeros), those cells would otherwise lie whole powers of two apart and drive each other out of the cache. Whole lines of
-/// cells change places, so that they are as easily put back.
+/// Returns the mask with which a feature's bins are XORed in the row-major layout, to avoid cache conflict misses.
+///
+/// If most rows have the same bin in many features (missing values or zeros), those histogram cells would be a power of
+/// two apart and evict each other. The mask permutes whole cache lines of cells, so it is cheap to undo.
 #[inline(always)]
 pub(super) const fn turn(feature: usize) -> u8 {
     (feature / 2 % 16 * 8) as u8
 }
 
-/// Binned rows.
+/// The binned rows of a shard.
 #[derive(Debug)]
 pub struct Binned {
     rows: usize,
     features: usize,
-    /// Words from a row to the next.
+    /// The number of words per row.
     stride: usize,
     lines: Vec<Line>,
     columns: Vec<u8>,
-    /// The bins of sparse features. There are no dense ones then.
+    /// The bins of sparse features. If present, there are no dense features.
     sparse: Option<SparseBins>,
 }
 
@@ -48,7 +50,7 @@ impl Binned {
     /// Bins the first `rows` rows of a shard.
     ///
     /// # Errors
-    /// The shard does not follow the schema.
+    /// Returns an error if the shard does not match the schema.
     pub fn new(level: Level, schema: &Schema, bins: &Bins, shard: &EncodedShard, rows: usize) -> Result<Self, LearnError> {
         if let Some(columns) = &bins.sparse {
             return Ok(Self::from_sparse(rows, SparseBins::new(&Design::new(schema, shard, 0..rows)?, bins, columns)));
@@ -59,7 +61,7 @@ impl Binned {
             let out = &mut columns[j * rows..(j + 1) * rows];
             let source = bins.source(j as u32) as usize;
             let Some(column) = shard.columns.get(source) else {
-                return Err(LearnError::Data(format!("shard {} has {} columns only", shard.index, shard.columns.len())));
+                return Err(LearnError::Data(format!("shard {} has only {} columns", shard.index, shard.columns.len())));
             };
             bin_column(level, feature, column, out).map_err(|what| {
                 let name = schema.features.get(source).map_or("", |f| f.name.as_str());
@@ -101,45 +103,47 @@ impl Binned {
         self.features
     }
 
-    /// Words from a row to the next.
+    /// Returns the number of words per row.
     pub fn stride(&self) -> usize {
         self.stride
     }
 
-    /// Bins by row: byte `j % 8` of word `stride · row + j / 8` is the bin of feature `j`, XORed with [`turn`].
+    /// Returns the row-major bins. Byte `j % 8` of word `stride * row + j / 8` is the bin of feature `j`, XORed with
+    /// [`bin_swizzle`].
     pub(super) fn words(&self) -> &[u64] {
         flat(&self.lines)
     }
 
-    /// Bins of a feature.
+    /// Returns the bins of one feature.
     pub fn column(&self, feature: usize) -> &[u8] {
         &self.columns[feature * self.rows..(feature + 1) * self.rows]
     }
 
-    /// Bins of all features, one after the other.
+    /// Returns the bins of all features in column-major order.
     pub(super) fn columns(&self) -> &[u8] {
         &self.columns
     }
 
-    /// Bin of a feature in a row.
+    /// Returns the bin of a feature in one row.
     #[inline(always)]
     pub fn bin(&self, row: usize, feature: usize) -> u8 {
         (self.words()[row * self.stride + feature / PER_WORD] >> (feature % PER_WORD * 8)) as u8 ^ turn(feature)
     }
 
-    /// Bytes on the heap.
+    /// Returns the heap size in bytes.
     pub fn bytes(&self) -> usize {
         self.lines.len() * 64 + self.columns.len() + self.sparse.as_ref().map_or(0, SparseBins::bytes)
     }
 }
 
-/// Lines as their words.
+/// Reinterprets cache lines as a slice of words.
 fn flat(lines: &[Line]) -> &[u64] {
-    // SAFETY: a line is eight words, of their size and a stricter alignment, without padding.
+    // SAFETY: a `CacheLine` is exactly eight words, with stricter alignment and no padding.
     unsafe { std::slice::from_raw_parts(lines.as_ptr().cast(), lines.len() * 8) }
 }
 
-/// Words of a row: few features are never spread over two lines, more of them seldom, at little room in vain.
+/// Returns the padded number of words per row. Short rows never straddle cache lines, and longer ones rarely do more
+/// than they must, at a small cost in memory.
 fn stride(features: usize) -> usize {
     let words = features.div_ceil(PER_WORD).max(1);
     if words <= HALF { words.next_power_of_two() } else { words.next_multiple_of(2) }
@@ -166,7 +170,7 @@ fn transpose(columns: &[u8], rows: usize, tile: Range<usize>, w: usize, stride: 
     }
 }
 
-/// Transposes an 8 × 8 matrix of bytes by swapping its off-diagonal blocks of 4 × 4, 2 × 2 and 1 × 1.
+/// Transposes an 8x8 byte matrix by swapping its off-diagonal 4x4, 2x2 and 1x1 blocks.
 #[inline(always)]
 fn transpose_bytes(mut words: [u64; 8]) -> [u64; 8] {
     for (size, mask) in [(4, 0x0000_0000_ffff_ffff_u64), (2, 0x0000_ffff_0000_ffff), (1, 0x00ff_00ff_00ff_00ff)] {

@@ -1,5 +1,6 @@
-//! What a worker keeps of a shard: bins, scores after some trees, and the trees under way. All of it can be made again
-//! from the chapters; nothing of it is ever the truth.
+//! Per-shard training state on a worker: the binned rows, their scores, and the trees that are being grown.
+//!
+//! This state is only a cache. It can always be rebuilt from the shard and the broadcast variables.
 
 use crate::algorithm::LearnError;
 use crate::kernels::Level;
@@ -20,70 +21,70 @@ use super::scored::Scored;
 use super::slopes::NEAREST;
 use super::sparse::histogram::SparseHistogram;
 
-/// What is the same for all shards.
+/// The inputs that are the same for all shards in a step.
 #[derive(Debug, Clone, Copy)]
 pub struct Context<'a> {
-    /// Parameters.
+    /// The tree hyperparameters.
     pub settings: &'a Settings,
-    /// What is boosted.
+    /// The objective function.
     pub objective: Objective,
-    /// Of the shards.
+    /// The schema of the encoded shards.
     pub schema: &'a Schema,
-    /// Instruction set.
+    /// The SIMD instruction set.
     pub level: Level,
-    /// Bins, finished trees.
+    /// The broadcast variables: the initialization, followed by the finished trees.
     pub chapters: &'a [Chapter],
 }
 
 impl<'a> Context<'a> {
-    /// What all trees begin with.
+    /// Returns the bins and base scores.
     ///
     /// # Errors
-    /// The chapter is missing.
+    /// Returns an error if they have not been broadcast.
     pub fn begin(&self) -> Result<&'a Begin, LearnError> {
         match self.chapters.first() {
             Some(Chapter::Begin(begin)) => Ok(begin),
-            _ => Err(LearnError::Data("a step came without its bins".into())),
+            _ => Err(LearnError::Data("the feature bins are missing from the step's broadcast variables".into())),
         }
     }
 
-    /// A finished tree.
+    /// Returns a finished tree.
     ///
     /// # Errors
-    /// The chapter is missing.
+    /// Returns an error if it has not been broadcast.
     pub fn tree(&self, number: usize) -> Result<&'a Grown, LearnError> {
         match self.chapters.get(number + 1) {
             Some(Chapter::Tree(tree)) => Ok(tree),
-            _ => Err(LearnError::Data(format!("a step came without tree {number}"))),
+            _ => Err(LearnError::Data(format!("tree {number} is missing from the step's broadcast variables"))),
         }
     }
 
-    /// What a round is grown without, if it is without any.
+    /// Returns the trees that DART drops in a round, or `None` if it drops none.
     pub(super) fn dropped(&self, round: usize) -> Option<&Dropped> {
         self.settings.dropout.as_ref()?.dropped(round).filter(|dropped| !dropped.trees.is_empty())
     }
 
-    /// How many trees are finished.
+    /// Returns the number of finished trees.
     pub fn finished(&self) -> usize {
         self.chapters.len().saturating_sub(1)
     }
 }
 
-/// What a worker keeps of a shard.
+/// A worker's training state for one shard.
 #[derive(Debug, Default)]
 pub struct Local {
     ready: Option<Scored>,
-    /// Why the shard cannot be read.
+    /// The error that occurred while preparing the shard for this step, if any.
     pub fault: Option<String>,
 }
 
 impl Local {
-    /// Whether it stands for the shard's columns.
+    /// Returns whether the shard has been binned, after which its feature columns are no longer needed.
     pub fn is_ready(&self) -> bool {
         self.ready.is_some()
     }
 
-    /// Bytes on the heap.
+    /// Returns the heap size in bytes.
     pub fn bytes(&self) -> usize {
         self.ready.as_ref().map_or(0, Scored::bytes)
     }
@@ -93,33 +94,36 @@ impl Local {
         self.ready.as_ref().map(Scored::save)
     }
 
-    /// Restores the state from the sections of [`Local::save`].
+    /// Restores the state from the sections of [`TreeShardState::save`].
     pub(super) fn load(sections: &mut SectionReader<'_>) -> Result<Self, LearnError> {
         Ok(Self { ready: Some(Scored::load(sections)?), fault: None })
     }
 
-    /// Gradients after `trees` trees.
+    /// Computes the gradients of the ensemble of the first `trees` trees.
     ///
     /// # Errors
-    /// The shard does not follow the schema, or chapters are missing.
+    /// Returns an error if the shard does not match the schema or a broadcast variable is missing.
     pub fn advance_to_slopes(&mut self, context: Context<'_>, shard: &EncodedShard, trees: usize) -> Result<(), LearnError> {
         self.bin(context, shard)?.advance_to_slopes(context, shard, trees)
     }
 
-    /// The rows of trees by node after some splits.
+    /// Partitions the rows of each growing tree according to its splits so far.
     ///
     /// # Errors
-    /// As [`Local::advance_to_slopes`].
+    /// See [`TreeShardState::advance_to_gradients`].
     pub fn advance_to_splits(&mut self, context: Context<'_>, shard: &EncodedShard, parts: &[Part]) -> Result<(), LearnError> {
         self.bin(context, shard)?.advance_to_splits(context, shard, parts)
     }
 
-    /// Extent and losses, after [`Local::advance_to_slopes`].
+    /// Returns the gradient statistics and losses. Call [`TreeShardState::advance_to_gradients`] first.
     pub fn extent(&self) -> Option<Extent> {
         Some(self.ready.as_ref()?.sloped.as_ref()?.1.clone())
     }
 
-    /// Adds histograms of the parts' nodes, after [`Local::advance_to_splits`]. `features` says which ones a tree uses.
+    /// Adds the shard's rows to the histograms of the requested nodes. `features` returns the features that a tree
+    /// uses.
+    ///
+    /// Call [`TreeShardState::advance_to_splits`] first.
     pub fn add_histograms(&self, parts: &[Part], features: impl Fn(u32) -> Features, out: &mut [Histogram]) {
         let Some(ready) = &self.ready else { return };
         let mut out = out.iter_mut();
@@ -132,7 +136,7 @@ impl Local {
         }
     }
 
-    /// The same of trees that tell classes apart: a histogram a node and class.
+    /// Like [`Self::add_histograms`], but for multiclass trees, with one histogram per node and class.
     pub fn add_classes(
         &self,
         classes: usize,
@@ -157,7 +161,7 @@ impl Local {
         }
     }
 
-    /// Returns the histograms of the parts' nodes over sparse features, or `None` before [`Local::advance_to_splits`].
+    /// Returns the sparse histograms of the requested nodes, or `None` before [`TreeShardState::advance_to_splits`].
     pub(super) fn build_sparse_histograms(
         &self,
         classes: usize,
@@ -176,7 +180,8 @@ impl Local {
         Some(out)
     }
 
-    /// Adds rows and weights of the classes in the parts' leaves, after [`Local::advance_to_splits`].
+    /// Adds the row count and weight of each class in the requested leaves. Call [`TreeShardState::advance_to_splits`]
+    /// first.
     pub fn add_class_weights(&self, classes: usize, begin: &Begin, shard: &EncodedShard, parts: &[Part], out: &mut [LeafSum]) {
         let (Some(ready), Some(target)) = (&self.ready, &shard.target) else { return };
         let weight = begin.weight_of(shard);
@@ -193,11 +198,12 @@ impl Local {
         }
     }
 
-    /// Adds exact sums of the parts' leaves, after [`Local::advance_to_splits`].
+    /// Adds the exact sums of the requested leaves. Call [`TreeShardState::advance_to_splits`] first.
     pub fn add_leaves(&self, objective: Objective, begin: &Begin, shard: &EncodedShard, parts: &[Part], out: &mut [LeafSum]) {
         let Some(ready) = &self.ready else { return };
         let outputs = objective.outputs();
-        // A mean has all digits of its rows, which slopes have not.
+        // For squared error, recompute the gradient from the target in `f64`. The stored `f32` gradient would cost the
+        // leaf mean precision.
         let target = shard.target.as_ref().filter(|_| matches!(objective, Objective::SquaredError(_)));
         let own = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
         let rows = ready.slopes.len() / outputs;
@@ -227,7 +233,8 @@ impl Local {
         }
     }
 
-    /// Counts residuals of the parts' leaves, after [`Local::advance_to_splits`].
+    /// Counts the residuals of the requested leaves for one pass of the quantile search. Call
+    /// [`TreeShardState::advance_to_splits`] first.
     pub fn count_residuals(&self, outputs: usize, shard: &EncodedShard, parts: &[Part], sought: &Sought, out: &mut [Counts]) {
         let (Some(ready), Some(target)) = (&self.ready, &shard.target) else { return };
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
@@ -242,6 +249,7 @@ impl Local {
         }
     }
 
+    /// Bins the shard on first use, and returns its state.
     fn bin(&mut self, context: Context<'_>, shard: &EncodedShard) -> Result<&mut Scored, LearnError> {
         if self.ready.is_none() {
             let begin = context.begin()?;
@@ -249,11 +257,11 @@ impl Local {
             let binned = Binned::new(context.level, context.schema, &begin.bins, shard, rows)?;
             self.ready = Some(Scored::new(binned, context, shard)?);
         }
-        Ok(self.ready.as_mut().expect("made above"))
+        Ok(self.ready.as_mut().expect("initialized above"))
     }
 }
 
-/// The whole number next to one below 2⁵¹.
+/// Rounds a number with a magnitude below 2⁵¹ to the nearest integer.
 #[inline(always)]
 fn whole(x: f64) -> i64 {
     ((x + NEAREST).to_bits() as i64).wrapping_sub(NEAREST.to_bits() as i64)

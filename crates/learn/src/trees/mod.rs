@@ -1,24 +1,28 @@
-//! The tree engine: histograms of integers over binned columns. Forests and boosting are made of it.
+//! Histogram-based decision trees, shared by gradient boosting and random forests.
 //!
-//! Integers are what makes a tree the same on any cluster: gradients are rounded to 16 bits by a scale that is a
-//! function of the data alone, their sums commute, and every decision is taken from the sums. Leaf values come from
-//! sums in 32 more bits. What is float (gradients, gains, scores) is computed in a fixed order, without FMA and libm.
+//! Integer histograms make a tree identical on any cluster. Gradients are quantized to 16 bits with a scale that
+//! depends only on the data, so their sums commute, and every split is chosen from those sums. Leaf values use
+//! separate, higher-precision integer sums. Floating-point values (gradients, gains, scores) are computed in a fixed
+//! order, without FMA or libm.
 //!
-//! * data: [`sample`] → [`edges`] → [`bins`] → [`layout`]
-//! * a level of a tree on a shard: [`partition`], [`histogram`]; on the wire: [`wire`]; what is left of it: [`sums`], or of few rows
-//!   the rows: [`few`]
-//! * at the coordinator: [`split`] and [`category`] find splits, of a range of features each ([`ranges`]); [`growth`]
-//!   decides which to take, for several trees side by side ([`batch`])
-//! * on workers instead, in a large cluster: [`exchange`], with the coordinator's record of the owners in [`remote`]
-//! * many classes that a forest's tree tells apart at once: [`classes`]
-//! * beside the usual: [`renewal`] (leaves that are quantiles of residuals), [`dropout`] (trees that are left out for a while)
-//! * what is left: [`grown`] (in bins, what workers apply) and [`tree`] (in values, what a model keeps);
-//!   rows meet them as [`compared`] has both, many at once in a [`sieve`]
-//! * features that are sparse vectors: [`sparse`]
-//! * models of other libraries that add up f32 numbers: [`single`]
-//! * beside predictions: [`importance`], [`shap`]
-//! * gradients: [`slopes`] of rows, [`queries`] of rankings
-//! * [`boosting`] runs them as an [`crate::algorithm::Algorithm`], with an [`objective`]
+//! * Binning: [`bin_sample`] samples values, [`bin_edges`] computes the edges, [`bins`] applies them, and [`layout`]
+//!   stores the result.
+//! * Per shard: [`partition`] tracks the rows of each node, [`histogram`] sums their gradients, and [`wire`] serializes
+//!   the sums.
+//! * Merged histograms: [`node_sums`], or [`small_node_rows`] for nodes that are cheaper to store as rows.
+//! * Split search: [`split`] and [`categorical_split`], run per range of features ([`feature_partitions`]).
+//! * Tree growth: [`growth`] chooses the splits to apply, for several trees at a time ([`batch`]).
+//! * Split search on the workers of a large cluster: [`exchange`], with the coordinator's routing table in [`remote`].
+//! * Multiclass forests with the Gini criterion: [`gini_split`].
+//! * Variants: [`quantile_leaves`] (leaf values that are quantiles of residuals) and [`dropout`] (DART).
+//! * Finished trees: [`binned_tree`] (thresholds are bins, applied by workers) and [`tree`] (thresholds are values,
+//!   stored in the model).
+//! * Prediction: [`split_inputs`] converts feature values, and [`simd_traversal`] evaluates many rows at once.
+//! * Sparse features: [`sparse`].
+//! * Imported models that accumulate in `f32`: [`predict_f32`].
+//! * Explanations: [`importance`] and [`shap`].
+//! * Gradients: [`gradients`] for pointwise losses, and [`ranking_gradients`] for learning to rank.
+//! * Training: [`boosting`] implements [`crate::algorithm::Algorithm`] for an [`objective`].
 
 mod ahead;
 pub mod batch;
@@ -67,9 +71,9 @@ pub mod tree;
 pub mod wire;
 mod work;
 
-/// Cells of a feature in a histogram: 255 bins of values and one of missing ones.
+/// The number of histogram cells per feature: 255 value bins and one bin for missing values.
 pub const CELLS: usize = 256;
-/// Most bins of values that a feature may have.
+/// The maximum number of value bins per feature.
 pub const MOST_BINS: usize = CELLS - 1;
-/// Most rows of a shard: a row of a shard is named by 16 bits.
+/// The maximum number of rows per shard, because row indices are 16-bit.
 pub const MOST_ROWS: usize = 1 << 16;

@@ -1,4 +1,4 @@
-//! Models of trees: a score is the base plus what the leaves add, in the order of the trees.
+//! Tree ensemble models and their prediction. A raw score is the base score plus the leaf values, added in tree order.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,27 +22,28 @@ use super::single;
 use super::sparse::predict::SparseScorer;
 use super::tree::Tree;
 
-/// Values that are scored side by side.
+/// The number of rows that are scored together.
 pub(super) const ROWS: usize = 64;
 
-/// Trees whose leaves add up.
+/// An additive ensemble of decision trees.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct TreeModel {
-    /// What is predicted.
+    /// The prediction task.
     pub task: Task,
-    /// From score to prediction.
+    /// The function that converts raw scores to predictions.
     pub link: Link,
-    /// The score before any tree, one an output.
+    /// The base score of each output.
     pub base: Vec<f64>,
-    /// In the order in which they add: tree `i` to output `i mod outputs`.
+    /// The trees, in the order in which they are added. Tree `i` contributes to output `i % outputs`.
     pub trees: Vec<Tree>,
-    /// Whether values, scores and predictions are rounded to the nearest f32 number at every step, as by the library that the
-    /// trees come from ([`super::single`]).
+    /// Whether inputs, scores and predictions are rounded to `f32` after every operation, to match the library that an
+    /// imported model comes from ([`super::predict_f32`]).
     #[serde(default)]
     pub single: bool,
 }
 
-/// JSON has `single` only where it holds, so that hashes stay as they were. Chapters have no names of fields, and need every one.
+/// JSON omits `single` when it is false, so that existing model hashes do not change. The binary format has no field
+/// names, so it always includes it.
 impl Serialize for TreeModel {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let Self { task, link, base, trees, single } = self;
@@ -60,10 +61,10 @@ impl Serialize for TreeModel {
 }
 
 impl TreeModel {
-    /// Grown trees with their bins turned into values, leaves multiplied by a factor.
+    /// Builds a model from binned trees, converting bins to thresholds and multiplying leaf values by `factor`.
     ///
     /// # Errors
-    /// A leaf's value is not finite.
+    /// Returns an error if a leaf value is not finite.
     pub fn new(objective: Objective, begin: &Begin, grown: &[Grown], factor: f64) -> Result<Self, LearnError> {
         let mut trees: Vec<Tree> = grown.iter().map(|tree| Tree::new(tree, &begin.bins)).collect();
         trees.iter_mut().flat_map(|t| &mut t.value).for_each(|v| *v *= factor);
@@ -73,7 +74,7 @@ impl TreeModel {
         Ok(Self { task: objective.task(), link: objective.link(), base: begin.base.clone(), trees, single: false })
     }
 
-    /// The model with the base and the trees of an earlier one before its own, if there is one.
+    /// Prepends the trees of a warm-start model and adopts its base scores. Does nothing if `earlier` is `None`.
     #[must_use]
     pub fn after(self, earlier: Option<&Self>) -> Self {
         match earlier {
@@ -85,35 +86,35 @@ impl TreeModel {
         }
     }
 
-    /// Scores of a row: one, or one for each class.
+    /// Returns the number of scores per row: one, or one per class.
     pub fn outputs(&self) -> usize {
         self.base.len()
     }
 
-    /// Whether the model belongs to the schema.
+    /// Checks that the model is valid for `schema`.
     ///
     /// # Errors
-    /// It does not.
+    /// Returns an error if the number of outputs differs, or a tree is malformed or refers to an unknown feature.
     pub fn check(&self, schema: &Schema) -> Result<(), LearnError> {
         schema.check_unmixed("trees")?;
         let (features, classes) = (schema.count_inputs(), schema.classes.len());
         if self.outputs() != if self.task == Task::Multiclass { classes } else { 1 } {
             let outputs = self.outputs();
-            return Err(LearnError::Data(format!("the model has {outputs} scores a row, its schema has {classes} classes")));
+            return Err(LearnError::Data(format!("the model has {outputs} scores per row, but its schema has {classes} classes")));
         }
         match self.trees.iter().position(|t| !t.is_sound(features)) {
             None => Ok(()),
             Some(i) => {
-                Err(LearnError::Data(format!("tree {i} of the model is damaged or of other features than its {features}")))
+                Err(LearnError::Data(format!("tree {i} of the model is corrupt or refers to a feature outside the model's {features} features")))
             }
         }
     }
 
-    /// Scores of some rows of a shard, its offsets included, by the first `trees` trees: [`TreeModel::outputs`] for each
-    /// row, row after row.
+    /// Returns the raw scores of `rows` from the first `trees` trees, including offsets. The result is row-major, with
+    /// [`TreeModel::outputs`] values per row.
     ///
     /// # Panics
-    /// If the shard does not follow the schema that the model was checked against.
+    /// Panics if the shard does not match the schema that the model was checked against.
     pub fn scores(&self, schema: &Schema, shard: &EncodedShard, rows: Range<usize>, trees: usize) -> Vec<f64> {
         if schema.is_sparse() {
             return SparseScorer::new(self, schema, trees).margins(shard, rows);
@@ -121,10 +122,10 @@ impl TreeModel {
         Opened::new(self, Level::detect(), schema, trees).margins(shard, rows)
     }
 
-    /// The leaf of each row in each tree: row after row.
+    /// Returns the leaf index of each row in each tree, in row-major order.
     ///
     /// # Panics
-    /// As [`TreeModel::scores`].
+    /// See [`TreeModel::scores`].
     pub fn leaves(&self, schema: &Schema, shard: &EncodedShard, rows: Range<usize>) -> Vec<u32> {
         let count = self.trees.len();
         if schema.is_sparse() {
@@ -144,11 +145,11 @@ impl TreeModel {
         out
     }
 
-    /// Scores after each round of one tree an output, and before the first: `(rounds + 1) · outputs` for each row, row
-    /// after row.
+    /// Returns the raw scores before the first round and after each round, like scikit-learn's
+    /// `staged_decision_function`. The result is row-major, with `(rounds + 1) * outputs` values per row.
     ///
     /// # Panics
-    /// As [`TreeModel::scores`].
+    /// See [`TreeModel::scores`].
     pub fn staged(&self, schema: &Schema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         let leaves = self.leaves(schema, shard, rows.clone());
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[row]);
@@ -169,7 +170,7 @@ impl TreeModel {
     }
 }
 
-/// Trees as they are walked, with what their splits compare.
+/// A tree ensemble prepared for fast prediction on dense features.
 pub(crate) struct Opened {
     schema: Schema,
     base: Vec<f64>,
@@ -177,13 +178,13 @@ pub(crate) struct Opened {
     single: bool,
     compared: Compared<'static>,
     walkers: Vec<Walker>,
-    /// The same trees for many rows.
+    /// The SIMD form of the trees for large batches, if they qualify.
     sieves: Option<Sieves>,
     level: Level,
 }
 
 impl Opened {
-    /// The first `trees` trees of a model that was checked against the schema.
+    /// Prepares the first `trees` trees of a model that was checked against the schema.
     fn new(model: &TreeModel, level: Level, schema: &Schema, trees: usize) -> Self {
         let sieves = if model.single { None } else { Sieves::new(&model.trees[..trees.min(model.trees.len())], schema) };
         let compared = Compared::new(model, trees, schema.features.len());
@@ -231,7 +232,7 @@ impl Score for Opened {
     }
 }
 
-/// A sum as the model keeps it.
+/// Rounds a partial score to `f32` if the model accumulates in single precision.
 #[inline(always)]
 fn rounded(single: bool, sum: f64) -> f64 {
     if single { f64::from(sum as f32) } else { sum }
@@ -266,7 +267,7 @@ impl Kind for TreeModel {
     }
 }
 
-/// Calls `with` for blocks of rows, with the first row of each counted from the range's start.
+/// Calls `visit` with each encoded block of `rows` and its offset from the start of the range.
 fn blocks(
     compared: &Compared<'_>,
     schema: &Schema,
@@ -282,7 +283,7 @@ fn blocks(
     }
 }
 
-/// Values of some rows, row after row, as [`Compared`] gives them.
+/// A row-major block of feature values, encoded by [`SplitInputEncoder`].
 struct Block {
     features: usize,
     rows: usize,
@@ -298,7 +299,7 @@ impl Block {
     }
 }
 
-/// Whether a row with this value ([`Compared::values`]) of a split's feature goes left.
+/// Returns whether a value from [`SplitInputEncoder::encode_values`] goes left at a split.
 pub(super) fn goes_left(tree: &Tree, split: usize, bits: u32) -> bool {
     let x = f32::from_bits(bits);
     let missing = if tree.categorical[split] { bits == NO_SLOT } else { x.is_nan() };
@@ -311,30 +312,32 @@ pub(super) fn goes_left(tree: &Tree, split: usize, bits: u32) -> bool {
     }
 }
 
-/// A node as it is walked: a leaf leads to itself.
+/// A node in traversal form. A leaf is its own child.
 #[derive(Clone, Copy)]
 struct Step {
     threshold: f32,
-    /// Column, and in the highest bits whether missing values go left and whether the split is of categories; then the bits
-    /// of the threshold say where its set stands.
+    /// The feature index, with the flags `MISSING_LEFT` and `CATEGORICAL` in the top bits. For a categorical split, the
+    /// bits of `threshold` hold the offset of its bitset.
     feature: u32,
     /// Right child, left child.
     next: [u32; 2],
 }
 
-/// Whether missing values go left.
+/// The flag for splits that send missing values left.
 const MISSING_LEFT: u32 = 1 << 31;
-/// Whether a split is of categories.
+/// The flag for categorical splits.
 const CATEGORIES: u32 = 1 << 30;
-/// Bits that name the column.
+/// The mask for the feature index.
 const COLUMN: u32 = CATEGORIES - 1;
 
-/// Slots that go left, set after set: the place that all higher ones share, then a bit for each place. A slot's place is
-/// the one after its number, so that "no slot" has the first. The first set is empty.
+/// The concatenated bitsets of the categories that go left at each split.
+///
+/// Each set starts with a word that holds the bit position to which all larger categories are clamped. Category `c` is
+/// bit `c + 1`, so the missing category wraps to bit 0. The first set is empty.
 struct Sets(Vec<u64>);
 
 impl Sets {
-    /// Where a set stands.
+    /// Appends a set, and returns its offset.
     fn push(&mut self, slots: &[u32], missing_left: bool) -> u32 {
         let (at, most) = (self.0.len(), slots.iter().max().map_or(0, |slot| slot + 1) + 1);
         self.0.push(u64::from(most));
@@ -352,14 +355,14 @@ impl Sets {
     }
 }
 
-/// A tree as it is walked: its splits, then its leaves.
+/// A tree in traversal form, with its splits numbered before its leaves.
 struct Walker {
     splits: u32,
-    /// Of the leaves.
+    /// The leaf values.
     values: Vec<f64>,
-    /// Of a tree without categories.
+    /// The specialized form for a tree without categorical splits.
     numbers: Option<Numbers>,
-    /// Of a tree with categories, and their sets.
+    /// The nodes of a tree with categorical splits.
     steps: Vec<Step>,
     sets: Sets,
 }
@@ -395,7 +398,7 @@ impl Walker {
         Self { splits: splits as u32, values, numbers: None, steps, sets }
     }
 
-    /// The leaf of every row of a block.
+    /// Returns the leaf index of every row in a block.
     fn leaves(&self, block: &Block) -> [u32; ROWS] {
         match &self.numbers {
             Some(numbers) => numbers.leaves(&block.values, block.features, block.rows),
@@ -403,8 +406,8 @@ impl Walker {
         }
     }
 
-    /// The leaves of a tree with splits of categories. Such trees are much deeper in some places than in others: rows that
-    /// have come to a leaf are left out.
+    /// Traverses a tree with categorical splits. Such trees are very unbalanced, so rows are removed from the active
+    /// list once they reach a leaf.
     fn leaves_by_set(&self, block: &Block) -> [u32; ROWS] {
         let splits = self.splits;
         let mut at = [0; ROWS];
@@ -416,7 +419,7 @@ impl Walker {
                 let row = usize::from(open[i]);
                 let step = self.steps[at[row] as usize];
                 let bits = block.values[row * block.features + (step.feature & COLUMN) as usize];
-                // Both, without a branch: which one counts is as random as the rows.
+                // Evaluate both kinds of split, because a branch on the kind would be unpredictable.
                 let is_set = step.feature & CATEGORIES != 0;
                 let set = if is_set { step.threshold.to_bits() } else { 0 };
                 let goes_left = (is_set & self.sets.has(set, bits)) | (!is_set & Self::goes_by_number(step, bits));

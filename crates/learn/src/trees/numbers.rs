@@ -1,42 +1,43 @@
-//! Trees of numeric splits as they are walked by many rows at once, without a branch that a row decides.
+//! Branchless traversal of trees that have only numeric splits, for several rows at a time.
 
 use super::model::ROWS;
 use super::tree::Tree;
 
-/// A node: the children of a split stand side by side, and a comparison says which one is next.
+/// A tree node. The two children of a split are adjacent, and the comparison result selects one.
 #[derive(Clone, Copy)]
 struct Node {
-    /// A value that is not less, and not missing, goes to the second child.
+    /// Values greater than or equal to this go to the second child. Missing values go to the first.
     threshold: f32,
-    /// Column; in the high bits whether each child is a split, and whether the value's sign is turned first.
+    /// The feature index. The top bits flag whether each child is a split and whether the value is negated before the
+    /// comparison.
     feature: u32,
-    /// Of the first child; of a leaf its own.
+    /// The index of the first child, or a leaf's own index.
     next: u32,
 }
 
-/// Rows that go down side by side: their places stay in registers.
+/// The number of rows that descend together, with their node indices held in registers.
 const TOGETHER: usize = 8;
 
-/// Whether a value's sign is turned.
+/// The flag that negates the value. It is also the sign bit of an `f32`.
 const TURNED: u32 = 1 << 31;
-/// Whether the first child is a split; the bit above says it of the second.
+/// The position of the bit that marks the first child as a split. The next higher bit does so for the second child.
 const GOES_ON: u32 = 29;
-/// Bits that name the column.
+/// The mask for the feature index.
 const COLUMN: u32 = (1 << GOES_ON) - 1;
 
-/// The nodes of a tree.
+/// A tree with only numeric splits, laid out for branchless traversal.
 pub(super) struct Numbers {
     nodes: Vec<Node>,
-    /// The number of each node's leaf.
+    /// The leaf index of each node that is a leaf.
     leaves: Vec<u32>,
-    /// Columns that the splits read: the highest and one.
+    /// The highest feature index that a split reads, plus one.
     columns: usize,
 }
 
 impl Numbers {
-    /// Of a tree without categories.
+    /// Converts a tree that has no categorical splits.
     pub(super) fn new(tree: &Tree) -> Self {
-        // Level by level; a child below 0 is the leaf `!child`.
+        // Lay out the nodes in breadth-first order. A negative child is the leaf `!child`.
         let root = if tree.splits() == 0 { -1 } else { 0 };
         let (mut order, mut nodes, mut leaves): (Vec<i32>, Vec<Node>, _) = (vec![root], Vec::new(), Vec::new());
         while let Some(&node) = order.get(nodes.len()) {
@@ -47,7 +48,8 @@ impl Numbers {
             }
             let split = node as usize;
             let (threshold, left, right) = (tree.threshold[split] as f32, tree.left[split], tree.right[split]);
-            // Missing values compare as false. x > t is x ≥ the next number, and nothing is above the highest; x ≤ t is −x ≥ −t.
+            // Comparisons with NaN are false, so the default child must come first. Rewrite x > t as x >= next_up(t),
+            // which never holds if t is infinity, and x <= t as −x >= −t.
             let above = if threshold == f32::INFINITY { f32::NAN } else { threshold.next_up() };
             let (threshold, turned, children) =
                 if tree.missing_left[split] { (above, 0, [left, right]) } else { (-threshold, TURNED, [right, left]) };
@@ -57,17 +59,17 @@ impl Numbers {
             order.extend(children);
         }
         let columns = tree.feature.iter().max().map_or(0, |column| *column as usize + 1);
-        // `step` relies on it.
-        assert!(columns <= COLUMN as usize && nodes.iter().all(|node| (node.next as usize) < nodes.len()), "children are nodes");
+        // The unchecked accesses in `step` rely on this.
+        assert!(columns <= COLUMN as usize && nodes.iter().all(|node| (node.next as usize) < nodes.len()), "feature or child index out of bounds");
         Self { nodes, leaves, columns }
     }
 
-    /// The leaf of each of the first `rows` rows, which have so many values each.
+    /// Returns the leaf index of each of the first `rows` rows. `values` is row-major, with `features` values per row.
     ///
     /// # Panics
-    /// If there are fewer values, or fewer in a row than the splits read.
+    /// Panics if `values` is smaller than a full block or the splits read beyond `features`.
     pub(super) fn leaves(&self, values: &[u32], features: usize, rows: usize) -> [u32; ROWS] {
-        assert!(self.columns <= features && values.len() >= ROWS * features && rows <= ROWS, "a value a row and column");
+        assert!(self.columns <= features && values.len() >= ROWS * features && rows <= ROWS, "expected one value per row and feature");
         let mut out = [0; ROWS];
         for (group, out) in out.as_chunks_mut::<TOGETHER>().0.iter_mut().enumerate().take(rows.div_ceil(TOGETHER)) {
             let values = &values[group * TOGETHER * features..];
@@ -76,7 +78,7 @@ impl Numbers {
             while goes_on > 0 {
                 goes_on = 0;
                 for (row, at) in at.iter_mut().enumerate() {
-                    // SAFETY: `at` holds the root or what `step` gave, and the values are there, as asserted.
+                    // SAFETY: `at` is the root or a result of `step`, and the assertion above covers the values.
                     let (next, is_split) = unsafe { self.step(*at, values, row * features) };
                     *at = next;
                     goes_on |= is_split;
@@ -87,13 +89,14 @@ impl Numbers {
         out
     }
 
-    /// The node after this one for a row whose values begin at `first`, and whether it is a split.
+    /// Returns the next node for the row whose values start at `first`, and 1 if that node is a split.
     ///
     /// # Safety
-    /// `at` is 0 or from here; `values` reach from `first` on as far as the splits read.
+    /// `at` must be 0 or a result of this function. Starting at `first`, `values` must cover every feature that the
+    /// splits read.
     #[inline(always)]
     unsafe fn step(&self, at: u32, values: &[u32], first: usize) -> (u32, u32) {
-        // SAFETY: children are nodes, as `new` asserted; the rest is the caller's.
+        // SAFETY: `new` asserted that all child indices are in bounds, and the caller guarantees the rest.
         let (node, bits) = unsafe {
             let node = *self.nodes.get_unchecked(at as usize);
             (node, *values.get_unchecked(first + (node.feature & COLUMN) as usize))

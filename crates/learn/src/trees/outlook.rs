@@ -1,5 +1,7 @@
-//! The parameter `give_up_above`: boosting ends when its validation loss is not going to reach a bar. What is foreseen errs on the side of
-//! hope, so that, unlike with a median after so many trees, who learns slowly is at no disadvantage.
+//! Trial pruning by learning-curve extrapolation, for the parameter `give_up_above`.
+//!
+//! Boosting stops when the validation loss is not expected to reach the threshold. The extrapolation is optimistic, so
+//! unlike median pruning it does not penalize trials with a low learning rate.
 
 use crate::math::ln;
 
@@ -7,11 +9,13 @@ use crate::math::ln;
 pub const NAME: &str = "prune_above";
 /// The parameter's older name, which job files and stored jobs may still use. [`NAME`] takes precedence over it.
 pub const OLDER_NAME: &str = "give_up_above";
-/// Rounds before which nothing is foreseen; nor is within the first fifth.
+/// No trial is pruned before this many rounds, or within the first fifth of its rounds.
 const LEAST: usize = 20;
 
-/// Whether the losses after 0, 1, 2 … rounds stay above `bar` up to `most` rounds. They are continued at the pace of their last fifth: by
-/// the round, or by its logarithm once that pace has begun to fall.
+/// Returns whether the losses after 0, 1, 2, ... rounds are expected to stay above `threshold` until `max_rounds`.
+///
+/// The improvement over the last fifth of the rounds is extrapolated linearly in the round number, or in its logarithm
+/// once the improvement has started to slow down.
 pub(super) fn is_hopeless(losses: &[f64], most: usize, bar: f64) -> bool {
     let now = losses.len().saturating_sub(1);
     if now < LEAST.max(most / 5) || now >= most || losses.iter().any(|loss| *loss <= bar) {

@@ -1,4 +1,4 @@
-//! What growing trees depends on. Names and defaults are those of LightGBM where it has them.
+//! Hyperparameters of tree learners. Names and defaults follow LightGBM where it has an equivalent.
 
 use std::sync::Arc;
 
@@ -14,48 +14,49 @@ use super::batch::Limits;
 use super::dropout::{self, Dropout, Schedule};
 use super::model::TreeModel;
 
-/// In which order nodes are split.
+/// The order in which nodes are split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Growth {
     /// A level at a time.
     DepthWise,
-    /// The best of all leaves first.
+    /// The leaf with the highest gain first.
     LeafWise,
 }
 
-/// Which splits are worth it.
+/// The regularization and constraints that determine which splits are allowed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Regularization {
-    /// Taken from the sum of gradients of a leaf.
+    /// The L1 penalty, which soft-thresholds a leaf's gradient sum.
     pub l1: f64,
-    /// Added to the sum of hessians of a leaf.
+    /// The L2 penalty, which is added to a leaf's Hessian sum.
     pub l2: f64,
-    /// Least sum of hessians of a leaf.
+    /// The minimum Hessian sum of a leaf.
     pub min_child_weight: f64,
-    /// Least rows of a leaf.
+    /// The minimum number of rows in a leaf.
     pub min_samples_leaf: u32,
-    /// A split must gain more.
+    /// The gain that a split must exceed.
     pub min_split_gain: f64,
-    /// Least rows of a category, and what smooths its statistics.
+    /// The minimum number of rows of a category, also added to its Hessian sum when categories are sorted.
     pub cat_smooth: f64,
-    /// Added to `l2` in splits of many categories.
+    /// The extra L2 penalty for high-cardinality categorical splits.
     pub cat_l2: f64,
-    /// Most categories on the smaller side.
+    /// The maximum number of categories on the smaller side of a split.
     pub max_cat_threshold: u32,
-    /// Least rows of a group of categories that goes one way, where there are many.
+    /// The minimum number of rows per group of categories in a high-cardinality split.
     pub min_data_per_group: u32,
-    /// Whether fewer are enough where there are few rows: [`Regularization::of_rows`].
+    /// Whether `min_data_per_group` is lowered for small datasets. See [`SplitRegularization::for_row_count`].
     pub fewer_per_group: bool,
-    /// Per feature 1 (predictions never fall when it rises), −1 or 0; empty: all 0.
+    /// The monotone constraint of each feature: 1 (non-decreasing), −1 (non-increasing) or 0. Empty means no
+    /// constraints.
     pub monotone: Vec<i8>,
 }
 
-/// Part of the rows that a group of categories needs at most where nothing is said.
+/// By default, `min_data_per_group` is capped at the number of training rows divided by this.
 const GROUP: u64 = 10;
 
 impl Regularization {
-    /// The same for so many training rows: unless it was said, `min_data_per_group` is a tenth of them at most, as far as
-    /// leaves may be as small.
+    /// Adapts the settings to `rows` training rows. Unless the user set `min_data_per_group`, it is capped at a tenth
+    /// of the rows, or at `min_samples_leaf` if that is larger.
     #[must_use]
     pub fn of_rows(&self, rows: u64) -> Self {
         let few = u32::try_from(rows / GROUP).unwrap_or(u32::MAX).max(self.min_samples_leaf);
@@ -64,99 +65,100 @@ impl Regularization {
     }
 }
 
-/// How trees are grown.
+/// The hyperparameters of a boosting or forest fit.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Settings {
-    /// Of all that is drawn.
+    /// The random seed.
     pub seed: u64,
     /// Number of trees.
     pub trees: u32,
-    /// What leaf values are multiplied with.
+    /// The shrinkage factor for leaf values.
     pub learning_rate: f64,
-    /// In which order nodes are split.
+    /// The order in which nodes are split.
     pub growth: Growth,
-    /// Most splits on a path.
+    /// The maximum tree depth.
     pub max_depth: Option<u32>,
-    /// Most leaves.
+    /// The maximum number of leaves per tree.
     pub max_leaves: u32,
-    /// Most bins of a feature.
+    /// The maximum number of bins per feature.
     pub max_bins: usize,
-    /// Share of rows that a tree is grown on.
+    /// The fraction of rows sampled for each tree.
     pub subsample: f64,
-    /// Share of features of a tree.
+    /// The fraction of features sampled for each tree.
     pub colsample_bytree: f64,
-    /// Share of these of a node.
+    /// The fraction of the tree's features sampled for each node.
     pub colsample_bynode: f64,
-    /// Whether thresholds are drawn, one a feature.
+    /// Whether to try only one random threshold per feature, as in extremely randomized trees.
     pub random_thresholds: bool,
-    /// Whether trees stand beside each other and their mean is taken, instead of each correcting those before it.
+    /// Whether the trees are independent and averaged (a forest) rather than boosted.
     pub forest: bool,
-    /// Classes that a tree of a forest tells apart at once; 1: each output has trees of its own.
+    /// The number of classes that each tree of a forest handles at once. With 1, each output has its own trees.
     pub together: usize,
-    /// Whether rows of a tree are drawn with replacement: each stands there about once (Poisson with mean 1).
+    /// Whether rows are sampled with replacement, using a Poisson bootstrap with mean 1.
     pub bootstrap: bool,
-    /// Sets of features that may stand on one path; empty: any.
+    /// Interaction constraints: the sets of features that may appear on one path. Empty means no constraints.
     pub interactions: Vec<Vec<u32>>,
-    /// Trees without a better validation loss after which to stop.
+    /// The number of rounds without an improvement in validation loss after which training stops.
     pub early_stopping: Option<u32>,
-    /// The validation loss that must be in reach.
+    /// Training is pruned if the validation loss is not expected to reach this value.
     pub give_up_above: Option<f64>,
-    /// What trees are grown without; `None`: all trees before a tree stand.
+    /// The DART dropout schedule, or `None` for plain boosting.
     pub dropout: Option<Arc<Schedule>>,
-    /// The model whose trees stand before the first.
+    /// The model to continue training from.
     pub earlier: Option<Arc<TreeModel>>,
-    /// Which splits are worth it.
+    /// The regularization and split constraints.
     pub regularization: Regularization,
-    /// What a step may cost.
+    /// The limits on the memory and message size of a step.
     pub limits: Limits,
 }
 
 impl Settings {
-    /// The number by which a tree draws: after those of the model that the fit goes on from, as if all were one fit.
+    /// Returns the index that seeds a tree's random choices. It continues after the trees of a warm-start model, as if
+    /// both were one fit.
     pub fn drawn(&self, tree: u32) -> u64 {
         u64::from(tree) + self.earlier.as_ref().map_or(0, |model| model.trees.len() as u64)
     }
 
-    /// The number by which a round draws, as [`Settings::drawn`].
+    /// Returns the index that seeds a round's random choices, like [`TreeSettings::tree_seed_index`].
     pub fn drawn_round(&self, round: usize) -> u64 {
         round as u64 + self.earlier.as_ref().map_or(0, |model| (model.trees.len() / model.outputs()) as u64)
     }
 }
 
-/// Most trees.
+/// The maximum number of trees.
 pub const MOST_TREES: u32 = 100_000;
-/// Most splits on a path.
+/// The maximum tree depth.
 pub const MOST_DEPTH: u32 = 64;
-/// Most leaves of a tree.
+/// The maximum number of leaves per tree.
 pub const MOST_LEAVES: u32 = 1 << 16;
 
-/// Names of other tools that mean something else, with what to write here: of all learners that grow trees.
+/// Parameter names from other libraries that have no exact alias, each with a hint. Shared by all tree learners.
 pub const FOREIGN: &[(&str, &str)] = &[
-    // Elsewhere it is a limit that need not be reached.
-    ("max_iter", "the number of trees is `trees`"),
-    ("alpha", "XGBoost's penalty is `l1`; LightGBM's is `delta` (huber) or `probability` (quantile)"),
-    ("max_features", "the name here is `colsample_bynode`, a share of the features"),
-    ("feature_subset_strategy", "the name here is `colsample_bynode`, a share of the features"),
-    ("grow_policy", "the name here is `growth`: leaf_wise or depth_wise"),
-    ("monotone_constraints", "the name here is `monotone`, a map of column to 1 or -1"),
-    ("monotonic_cst", "the name here is `monotone`, a map of column to 1 or -1"),
-    ("interaction_constraints", "the name here is `interactions`, lists of columns"),
-    ("interaction_cst", "the name here is `interactions`, lists of columns"),
-    ("early_stopping_rounds", "write `early_stopping: {rounds: 50}`"),
-    ("n_iter_no_change", "write `early_stopping: {rounds: 10}`"),
-    ("scale_pos_weight", "write `class_weight: {1: w}`"),
-    ("is_unbalance", "write `class_weight: balanced`"),
-    ("booster", "write `boosting: dart`, or nothing for plain trees"),
-    ("init_model", "write `warm_start: MODEL@VERSION`"),
-    ("xgb_model", "write `warm_start: MODEL@VERSION`"),
-    ("lambdarank_num_pair_per_sample", "pairs are chosen by `truncation_level`"),
-    ("group", "write `columns.query`: the column that says which rows are ranked together"),
+    // In other libraries, this is an upper limit that need not be reached.
+    ("max_iter", "use `trees` to set the number of trees"),
+    ("alpha", "use `l1` for XGBoost's `alpha`; for LightGBM's, use `delta` (huber) or `probability` (quantile)"),
+    ("max_features", "use `colsample_bynode`, a fraction of the features"),
+    ("feature_subset_strategy", "use `colsample_bynode`, a fraction of the features"),
+    ("grow_policy", "use `growth`: leaf_wise or depth_wise"),
+    ("monotone_constraints", "use `monotone`, a map from column to 1 or -1"),
+    ("monotonic_cst", "use `monotone`, a map from column to 1 or -1"),
+    ("interaction_constraints", "use `interactions`, a list of lists of columns"),
+    ("interaction_cst", "use `interactions`, a list of lists of columns"),
+    ("early_stopping_rounds", "use `early_stopping: {rounds: 50}`"),
+    ("n_iter_no_change", "use `early_stopping: {rounds: 10}`"),
+    ("scale_pos_weight", "use `class_weight: {1: w}`"),
+    ("is_unbalance", "use `class_weight: balanced`"),
+    ("booster", "use `boosting: dart`, or omit it for standard gradient boosting"),
+    ("init_model", "use `warm_start: MODEL@VERSION`"),
+    ("xgb_model", "use `warm_start: MODEL@VERSION`"),
+    ("lambdarank_num_pair_per_sample", "use `truncation_level` to control which pairs are used"),
+    ("group", "use `columns.query` to name the column that identifies each row's query group"),
 ];
 
-/// What decides over splits, in every algorithm of trees.
+/// Parses the regularization parameters that all tree learners share.
 ///
 /// # Errors
-/// A parameter is not what it should be.
+/// Returns an error if a parameter is invalid.
 pub fn regularization(params: &Params<'_>, schema: &Schema) -> Result<Regularization, LearnError> {
     Ok(Regularization {
         l1: params.number("l1")?,
@@ -173,10 +175,10 @@ pub fn regularization(params: &Params<'_>, schema: &Schema) -> Result<Regulariza
     })
 }
 
-/// How trees grow: depth, leaves, bins, samples, constraints.
+/// Parses the tree hyperparameters: depth, leaves, bins, sampling and constraints.
 ///
 /// # Errors
-/// A parameter is not what it should be.
+/// Returns an error if a parameter is invalid.
 pub fn settings(params: &Params<'_>, schema: &Schema) -> Result<Settings, LearnError> {
     let growth = params.choice("growth", &[("leaf_wise", Growth::LeafWise), ("depth_wise", Growth::DepthWise)])?;
     let (depth, leaves) = match growth {
@@ -209,39 +211,39 @@ pub fn settings(params: &Params<'_>, schema: &Schema) -> Result<Settings, LearnE
     })
 }
 
-/// The seed of all that is drawn; the coordinator writes the job's where there is none.
+/// Parses the random seed. The coordinator fills in the job's seed if the parameter is not set.
 pub fn seed(params: &Params<'_>) -> Result<u64, LearnError> {
     if params.get("seed").is_some() { params.long("seed") } else { Ok(0) }
 }
 
-/// `boosting: dart` with what belongs to it.
+/// Parses `boosting: dart` and its parameters.
 fn dropout(params: &Params<'_>, seed: u64, trees: u32) -> Result<Option<Arc<Schedule>>, LearnError> {
     const OWN: [&str; 3] = ["drop_rate", "max_drop", "skip_drop"];
     if !params.choice("boosting", &[("gbdt", false), ("dart", true)])? {
         return match OWN.iter().find(|name| params.get(name).is_some()) {
-            Some(name) => Err(LearnError::param("boosting", format!("`{name}` belongs to `boosting: dart`, which is not set"))),
+            Some(name) => Err(LearnError::param("boosting", format!("`{name}` requires `boosting: dart`"))),
             None => Ok(None),
         };
     }
     if early_stopping(params)?.is_some() {
-        let error = LearnError::param("early_stopping", "not with `boosting: dart`");
+        let error = LearnError::param("early_stopping", "not supported with `boosting: dart`");
         return Err(error.hint("later trees change the weights of earlier ones"));
     }
     if trees > dropout::MOST_TREES {
-        return Err(LearnError::param("trees", format!("at most {} with `boosting: dart`", dropout::MOST_TREES)));
+        return Err(LearnError::param("trees", format!("must be at most {} with `boosting: dart`", dropout::MOST_TREES)));
     }
     let dropout =
         Dropout { rate: params.number("drop_rate")?, most: params.whole("max_drop")?, skip: params.number("skip_drop")? };
     Ok(Some(Arc::new(Schedule::new(dropout, seed, trees))))
 }
 
-/// `{rounds: n}`, or nothing.
-/// After how many rounds without a better validation loss a fit ends.
+/// Parses `early_stopping: {rounds: n}`, the number of rounds without an improvement in validation loss after which
+/// training stops.
 ///
 /// # Errors
-/// It is written otherwise.
+/// Returns an error if the value has a different form.
 pub fn early_stopping(params: &Params<'_>) -> Result<Option<u32>, LearnError> {
-    let expected = "{rounds: whole number from 1 on} or false";
+    let expected = "{rounds: positive integer} or false";
     let map = match params.get("early_stopping") {
         None | Some(Value::Null | Value::Bool(false)) => return Ok(None),
         Some(Value::Object(map)) if map.len() == 1 => map,
@@ -251,7 +253,7 @@ pub fn early_stopping(params: &Params<'_>) -> Result<Option<u32>, LearnError> {
     rounds.map(Some).ok_or_else(|| wrong("early_stopping", &Value::Object(map.clone()), expected))
 }
 
-/// Names that fit into a message.
+/// The maximum number of feature names listed in an error message.
 const NAMED: usize = 20;
 
 fn some(names: Vec<&str>) -> String {
@@ -259,7 +261,8 @@ fn some(names: Vec<&str>) -> String {
     if names.len() > NAMED { format!("{named} and {} more", names.len() - NAMED) } else { named }
 }
 
-/// Number of a column; without a schema columns are not known yet: names are checked when it is.
+/// Returns the index of the feature `name`. Returns `None` if the schema is still empty, because names can only be
+/// checked later.
 fn column(parameter: &str, schema: &Schema, name: &str) -> Result<Option<usize>, LearnError> {
     let found = schema.features.iter().position(|f| f.name == name);
     if found.is_some() || schema.features.is_empty() {
@@ -277,7 +280,7 @@ fn monotone(params: &Params<'_>, schema: &Schema) -> Result<Vec<i8>, LearnError>
     let map = match params.get("monotone") {
         None | Some(Value::Null) => return Ok(Vec::new()),
         Some(Value::Object(map)) => map,
-        Some(other) => return Err(wrong("monotone", other, "a map of column to 1 or -1")),
+        Some(other) => return Err(wrong("monotone", other, "a map from column to 1 or -1")),
     };
     let mut out = vec![0; schema.features.len()];
     for (name, value) in map {
@@ -285,12 +288,12 @@ fn monotone(params: &Params<'_>, schema: &Schema) -> Result<Vec<i8>, LearnError>
         let direction = direction.ok_or_else(|| wrong("monotone", value, "1, -1 or 0"))? as i8;
         let Some(at) = column("monotone", schema, name)? else { continue };
         out[at] = match schema.features[at].kind {
-            // Trees see the column before its scale.
+            // Trees split on the unscaled column, so a negative scale reverses the direction.
             FeatureKind::Numeric { scale, .. } if scale < 0.0 => -direction,
             FeatureKind::Numeric { .. } => direction,
             _ => {
-                let message = format!("feature `{name}` has no order: its values are categories");
-                return Err(LearnError::param("monotone", message).hint("name numbers only"));
+                let message = format!("feature `{name}` has no order because it is categorical");
+                return Err(LearnError::param("monotone", message).hint("monotone constraints only apply to numeric features"));
             }
         };
     }

@@ -1,4 +1,5 @@
-//! What shards answer. All of it is integers, maxima and exact sums: order and grouping cannot show.
+//! Partial results of tree training. They contain only integers, maxima and exact sums, so merge order and grouping do
+//! not affect the result.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,69 +13,70 @@ use super::sample::Keys;
 use super::split::Scale;
 use super::survey::Survey;
 
-/// What a shard answers to a step.
+/// The partial result of a step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Partial {
-    /// To a first look.
+    /// The dataset statistics.
     Survey(Survey),
-    /// Values of the sample, a column each.
+    /// The sampled values of each requested column.
     Sample(Vec<Keys>),
-    /// Extent of the gradients, and losses.
+    /// The gradient statistics and losses.
     Slopes(Extent),
-    /// Histograms of nodes, tree after tree.
+    /// The histograms of the requested nodes, tree by tree.
     Level(#[serde(with = "super::wire::list")] Vec<Histogram>),
-    /// Exact sums of leaves, tree after tree.
+    /// The exact leaf sums, tree by tree.
     Leaves(Vec<LeafSum>),
-    /// Weights of residuals, a leaf each.
+    /// The residual histogram of each leaf.
     Counts(Vec<Counts>),
-    /// The shard cannot be read as the schema says.
+    /// An error, such as a shard that does not match the schema.
     Fault(String),
 }
 
-/// Extent of the gradients of some rows, and losses.
+/// The range and spread of the gradients of a set of rows, and their losses.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Extent {
-    /// Largest |gradient| and largest hessian of each output.
+    /// The maximum |gradient| and maximum Hessian of each output.
     pub most: Vec<[f32; 2]>,
-    /// Whether a gradient or hessian is not finite.
+    /// Whether any gradient or Hessian is not finite.
     pub overflow: bool,
-    /// Sum of squared gradients and sum of hessians of each output, over the training rows.
+    /// The sum of squared gradients and the sum of Hessians of each output, over the training rows.
     pub spread: Vec<[ExactSum; 2]>,
-    /// Sum of weight · loss of the training rows.
+    /// The weighted sum of losses over the training rows.
     pub train: ExactSum,
-    /// The same of the validation rows.
+    /// The weighted sum of losses over the validation rows.
     pub validation: ExactSum,
 }
 
 /// Exact sums of a leaf.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeafSum {
-    /// Rows.
+    /// The number of rows.
     pub rows: u64,
-    /// Gradients in 2⁻⁴⁰ of a power of two above the largest: what has few digits is summed up as it is.
+    /// The gradient sum in fixed point. The unit is 2⁻⁴⁰ times a power of two above the largest gradient, so values
+    /// with few significant bits are summed exactly.
     pub gradient: i128,
-    /// Hessians likewise.
+    /// The Hessian sum, in the same fixed-point format.
     pub hessian: i128,
-    /// Weights of the rows, times [`super::boosting::Begin::weight_unit`].
+    /// The sum of the sample weights, scaled by [`super::boosting::BoostingInit::weight_unit`].
     pub weight: i64,
 }
 
 /// 2⁴⁰.
 const FINE: f64 = 1_099_511_627_776.0;
 
-/// The power of two above a positive number.
+/// Returns the smallest power of two that is greater than the positive number `x`.
 fn above(x: f64) -> f64 {
     f64::from_bits(((x.to_bits() >> 52) + 1) << 52)
 }
 
 impl LeafSum {
-    /// Factors from gradients and hessians to their integers.
+    /// Returns the factors that convert gradients and Hessians to fixed point.
     pub fn factors(scale: Scale) -> [f64; 2] {
         let factor = |most: f64| if most > 0.0 { FINE / above(most) } else { 0.0 };
         [factor(scale.gradient), factor(scale.hessian)]
     }
 
-    /// Sums of gradients and hessians.
+    /// Converts the gradient and Hessian sums back to floating point.
     pub fn real(self, scale: Scale) -> [f64; 2] {
         let real = |sum: i128, most: f64| if most > 0.0 { sum as f64 * (above(most) / FINE) } else { 0.0 };
         [real(self.gradient, scale.gradient), real(self.hessian, scale.hessian)]
@@ -82,12 +84,12 @@ impl LeafSum {
 }
 
 impl Extent {
-    /// Whether both are of as many outputs.
+    /// Returns whether both have the same number of outputs.
     fn is_like(&self, other: &Self) -> bool {
         self.most.len() == other.most.len() && self.spread.len() == other.spread.len()
     }
 
-    /// Dispersion of an output's gradients: Σ g² / Σ h; 0 where that says nothing.
+    /// Returns the dispersion Σ g² / Σ h of an output's gradients, or 0 if it is undefined.
     pub fn dispersion(&self, output: usize) -> f64 {
         let Some([squares, hessians]) = self.spread.get(output) else { return 0.0 };
         let ratio = squares.value() / hessians.value();
@@ -140,7 +142,7 @@ impl Merge for Partial {
             (Partial::Counts(a), Partial::Counts(b)) if a.len() == b.len() => {
                 a.iter_mut().zip(b).for_each(|(a, b)| a.merge(b));
             }
-            _ => *self = Partial::Fault("partials of two different steps met".into()),
+            _ => *self = Partial::Fault("cannot merge partial results from different steps".into()),
         }
     }
 }

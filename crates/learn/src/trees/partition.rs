@@ -1,55 +1,57 @@
-//! Rows of a shard by the node they stand in: 16-bit row numbers, each node's in one span and in the order of rows.
+//! Row partitioning: tracks which rows of a shard belong to each tree node, like LightGBM's `DataPartition`.
+//!
+//! Rows are 16-bit indices. Each node's rows are contiguous, and splitting preserves their order.
 
 use std::ops::Range;
 
 use super::grown::{Rule, Span};
 use crate::kernels::Level;
 
-/// A split, with what it reads.
+/// A split together with the bin column that it reads.
 #[derive(Debug, Clone, Copy)]
 pub struct Cut<'a> {
-    /// The node.
+    /// The node to split.
     pub node: usize,
-    /// The bins that decide, by row.
+    /// The bin of each row in the split's column.
     pub column: &'a [u8],
-    /// How.
+    /// The bins that go left.
     pub rule: Rule,
-    /// The column's bin of missing values.
+    /// The column's missing-value bin.
     pub missing: u8,
 }
 
-/// Rows of one tree on one shard.
+/// The rows of one shard, grouped by the nodes of one tree.
 #[derive(Debug, Clone, Default)]
 pub struct Partition {
     rows: Vec<u16>,
-    /// Span of every node, by its number.
+    /// The range of `rows` that belongs to each node.
     spans: Vec<Range<u32>>,
 }
 
 impl Partition {
-    /// All these rows in the root.
+    /// Creates a partition with all `rows` in the root.
     pub fn new(rows: Vec<u16>) -> Self {
         let root = 0..rows.len() as u32;
         Self { rows, spans: vec![root] }
     }
 
-    /// Restores a partition from [`Partition::all`] and [`Partition::spans`].
+    /// Restores a partition from [`RowPartition::all`] and [`RowPartition::spans`].
     pub(super) fn from_parts(rows: Vec<u16>, spans: Vec<Range<u32>>) -> Self {
         Self { rows, spans }
     }
 
-    /// Returns the range of every node within [`Partition::all`].
+    /// Returns the range of every node within [`RowPartition::all`].
     pub(super) fn spans(&self) -> &[Range<u32>] {
         &self.spans
     }
 
-    /// Rows of a node.
+    /// Returns the rows of a node.
     pub fn node(&self, node: usize) -> &[u16] {
         let span = &self.spans[node];
         &self.rows[span.start as usize..span.end as usize]
     }
 
-    /// All rows, those of a node next to each other.
+    /// Returns all rows, grouped by node.
     pub fn all(&self) -> &[u16] {
         &self.rows
     }
@@ -64,17 +66,17 @@ impl Partition {
         self.spans.len()
     }
 
-    /// Splits nodes, which may be children of earlier splits: split `i` makes the last two nodes but for those of later
-    /// ones. Splits by one feature are made together, while its column is in the cache.
+    /// Applies splits, each of which appends two nodes. A split may apply to a child of an earlier one. Splits on the
+    /// same column run consecutively, while it is in cache.
     ///
     /// # Panics
-    /// If a node does not exist, or a row is not in its column.
+    /// Panics if a node does not exist or a row is out of bounds for a column.
     pub fn grow(&mut self, level: Level, mut cuts: &[Cut<'_>]) {
         while let Some(first) = cuts.first() {
-            // As far as nodes are there already.
+            // Take the leading splits whose nodes already exist. They are independent and can be reordered.
             let there = self.spans.len();
             let count = cuts.iter().take_while(|cut| cut.node < there).count();
-            assert!(count > 0, "a split of node {}, of {there} nodes", first.node);
+            assert!(count > 0, "cannot split node {}: the tree has only {there} nodes", first.node);
             let mut order: Vec<usize> = (0..count).collect();
             order.sort_unstable_by_key(|&i| cuts[i].column.as_ptr());
             let most = cuts[..count].iter().map(|cut| self.spans[cut.node].len()).max().unwrap_or(0);
@@ -91,14 +93,15 @@ impl Partition {
         }
     }
 
-    /// Bytes on the heap.
+    /// Returns the heap size in bytes.
     pub fn bytes(&self) -> usize {
         self.rows.len() * 2 + self.spans.len() * 8
     }
 }
 
 impl Cut<'_> {
-    /// A byte for each row, and those that go right. No load here waits for another, so that many are under way at once.
+    /// Gathers one byte per row into `bins`, and returns the range of byte values that go right. The loads are
+    /// independent, so their latencies overlap.
     fn gather(&self, rows: &[u16], bins: &mut [u8]) -> Span {
         let ((groups, rest), (out, out_rest)) = (rows.as_chunks::<GROUP>(), bins.as_chunks_mut::<GROUP>());
         let column = self.column;
@@ -115,13 +118,13 @@ impl Cut<'_> {
     }
 }
 
-/// Rows of a register.
+/// The number of rows per SIMD register.
 const GROUP: usize = 8;
 
-/// Rows that go left first, both in order; gives how many go left.
+/// Moves the rows that go left to the front, preserving order on both sides, and returns their count.
 fn stable(level: Level, rows: &mut [u16], spare: &mut [u16], bins: &[u8], right: Span) -> usize {
     let (done, mut r) = match level {
-        // SAFETY: the level has the instructions.
+        // SAFETY: the guard checks that AVX2 is available.
         #[cfg(target_arch = "x86_64")]
         level if level.has_avx2() => unsafe { groups(rows, spare, bins, right) },
         _ => (0, 0),
@@ -135,13 +138,14 @@ fn stable(level: Level, rows: &mut [u16], spare: &mut [u16], bins: &[u8], right:
     left
 }
 
-/// The same for whole groups, those that go right left in `spare`; gives how many rows were looked at, and how many go right.
+/// Partitions full groups of rows with AVX2, leaving those that go right in `spare`. Returns the number of rows
+/// processed and the number that go right.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2,popcnt")]
 fn groups(rows: &mut [u16], spare: &mut [u16], bins: &[u8], right: Span) -> (usize, usize) {
     use std::arch::x86_64::*;
 
-    /// By a mask of rows: the bytes of those rows, moved to the front.
+    /// For each row mask, the byte shuffle that moves the selected rows to the front.
     static FRONT: [u128; 256] = {
         let (mut out, mut mask) = ([0; 256], 1usize);
         while mask < 256 {
@@ -150,13 +154,13 @@ fn groups(rows: &mut [u16], spare: &mut [u16], bins: &[u8], right: Span) -> (usi
         }
         out
     };
-    assert!(rows.len() == bins.len() && rows.len() <= spare.len(), "a bin and a place for every row");
+    assert!(rows.len() == bins.len() && rows.len() <= spare.len(), "expected one bin and one spare element per row");
     let (shift, end) = (_mm_set1_epi8(right.shift), _mm_set1_epi8(right.end));
     let (mut done, mut r) = (0, 0);
     for bins in bins.as_chunks::<GROUP>().0 {
         let mask =
             _mm_movemask_epi8(_mm_cmpgt_epi8(end, _mm_add_epi8(_mm_cvtsi64_si128(i64::from_le_bytes(*bins)), shift))) as u8;
-        // SAFETY: r ≤ done, and done + GROUP rows are there in both lists, as asserted.
+        // SAFETY: `r <= done`, and the assertion guarantees that both slices have `done + SIMD_ROWS` elements.
         unsafe {
             let group = _mm_loadu_si128(rows.as_ptr().add(done).cast());
             let front = |mask: u8| _mm_shuffle_epi8(group, _mm_loadu_si128((&raw const FRONT[usize::from(mask)]).cast()));
@@ -178,7 +182,7 @@ mod tests {
         let columns: Vec<Vec<u8>> =
             (0..3u32).map(|j| (0..1_000u32).map(|i| ((i * 7 + j * 91 * (i % 13)) % 256) as u8).collect()).collect();
         let below = |bin, missing_left| Rule::Below { bin, missing_left };
-        // Of nodes that earlier ones make; features not in order; the last sends all rows left.
+        // These split nodes that earlier splits create, on unordered features. The last one sends all rows left.
         let cuts = [
             (0, 2, below(127, true)),
             (2, 1, Rule::Among([0x1234_5678_9abc_def0; 4])),

@@ -1,7 +1,10 @@
-//! Gradients of rankings: sums over pairs of rows of a query with different labels. Each pair pulls its rows apart by how
-//! wrong their order is, times what the measure of the query would change if they changed places. Sources: C. Burges
-//! (2010), "From RankNet to LambdaRank to LambdaMART"; the choice of pairs, their norm and weights are those of LightGBM's
-//! objective `lambdarank`.
+//! LambdaRank gradients for learning to rank.
+//!
+//! A row's gradient is a sum over the pairs that it forms with differently labeled rows of the same query. Each pair
+//! contributes its probability of being misordered, times the change in the query's metric from swapping the two rows.
+//!
+//! See C. Burges (2010), "From RankNet to LambdaRank to LambdaMART". Pair selection, normalization and weights follow
+//! LightGBM's `lambdarank` objective.
 
 use crate::kernels::level::Kernel;
 use crate::kernels::{Level, Vector};
@@ -11,10 +14,10 @@ use crate::query::{Ranked, order, runs, weight};
 use super::objective::{Lambdarank, MeanPrecision, Pairs, QueryLoss};
 use super::slopes::{Slope, Summary};
 
-/// What is said where rows have no query.
-pub(super) const NO_QUERY: &str = "a ranking needs the query of each row: name its column in `columns.query`";
+/// The error message for a ranking objective without a query column.
+pub(super) const NO_QUERY: &str = "ranking requires a query column: name it in `columns.query`";
 
-/// An objective whose loss is of queries.
+/// An objective whose loss is computed per query.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Ranking {
     /// NDCG.
@@ -23,29 +26,29 @@ pub enum Ranking {
     Precision(MeanPrecision),
 }
 
-/// Rows of whole queries.
+/// The rows of one or more complete queries.
 #[derive(Debug, Clone, Copy)]
 pub struct Rows<'a> {
-    /// Their scores.
+    /// The raw scores.
     pub scores: &'a [f64],
-    /// Their labels.
+    /// The relevance labels.
     pub target: &'a [f64],
-    /// Row weights; absent: all 1.
+    /// Sample weights. `None` means that all are 1.
     pub weight: Option<&'a [f64]>,
-    /// Number of each row's query.
+    /// The query ID of each row.
     pub query: &'a [u32],
 }
 
-/// Gradients and hessians of rows, and the sum of weight · loss of their queries. With an empty `out` only the loss is of
-/// use.
+/// Writes each row's gradient and Hessian to `out`, and returns their summary with the weighted sum of query losses. If
+/// `out` is empty, only the loss is computed.
 ///
 /// # Panics
-/// If the lengths differ.
+/// Panics if the lengths differ.
 pub fn query_slopes(level: Level, ranking: Ranking, rows: Rows<'_>, out: &mut [Slope]) -> Summary {
     let n = rows.scores.len();
-    assert!(rows.target.len() == n && rows.query.len() == n, "a label and a query a row");
-    assert!(rows.weight.is_none_or(|w| w.len() == n), "a weight a row");
-    assert!(out.is_empty() || out.len() == n, "a pair a row");
+    assert!(rows.target.len() == n && rows.query.len() == n, "expected one label and one query ID per row");
+    assert!(rows.weight.is_none_or(|w| w.len() == n), "expected one weight per row");
+    assert!(out.is_empty() || out.len() == n, "expected one gradient pair per row");
     level.run(Lambdas { ranking, rows, out })
 }
 
@@ -94,22 +97,22 @@ impl Lambdas<'_> {
     }
 }
 
-/// Rows of a query by rank, and what becomes of them.
+/// Scratch buffers for one query, indexed by rank.
 #[derive(Default)]
 struct Work {
     order: Vec<u32>,
     scores: Vec<f64>,
     labels: Vec<f64>,
-    /// What the places of rows are worth: see [`QueryLoss`].
+    /// The per-rank terms of the swap delta. See [`QueryLoss`].
     worth: [Vec<f64>; 2],
     gradient: Vec<f64>,
     hessian: Vec<f64>,
-    /// Of the pairs of one row with those below it.
+    /// The gradient and Hessian contributions of the pairs between one row and each row below it.
     pull: Vec<f64>,
     curve: Vec<f64>,
 }
 
-/// The row that is paired with all rows below it.
+/// The higher-ranked row of the current pairs.
 #[derive(Clone, Copy)]
 struct Upper {
     score: f64,
@@ -118,6 +121,7 @@ struct Upper {
 }
 
 impl Work {
+    /// Computes the unweighted gradients and Hessians of one query, in rank order.
     #[inline(always)]
     fn lambdas<L: QueryLoss>(&mut self, loss: L, scores: &[f64], labels: &[f64]) {
         let n = scores.len();
@@ -148,7 +152,8 @@ impl Work {
         }
     }
 
-    /// What each row from rank `first` on does to one above them: its pull towards a higher score, and its curvature.
+    /// Computes the lambda and Hessian of the pair between `upper` and each row from rank `first` onward. A positive
+    /// lambda pushes `upper` toward a higher score.
     #[inline(always)]
     fn pull<L: QueryLoss>(&mut self, upper: Upper, first: usize, pairs: Pairs, factor: f64, normed: bool) {
         let [left, right] = &self.worth;
@@ -167,7 +172,8 @@ impl Work {
         }
     }
 
-    /// Adds the pairs of rank `upper` with those below it; gives twice the sum of their pulls.
+    /// Adds the contributions of the pairs of rank `upper` to both rows of each pair. Returns twice the sum of the
+    /// absolute lambdas.
     #[inline(always)]
     fn take(&mut self, upper: usize) -> f64 {
         let (mut pull, mut curve, mut total) = (0.0, 0.0, 0.0);
@@ -209,7 +215,7 @@ mod tests {
     #[test]
     fn a_pair_is_pulled_apart_by_what_changing_places_is_worth() {
         let (out, summary) = of(Ranking::Gain(Lambdarank { pairs: pairs(30, false) }), &[1.0, 0.5], &[0.0, 2.0], None);
-        // Gain 3 at rank 2 instead of rank 1, of a best of 3.
+        // The relevant row has gain 3 at rank 2 instead of rank 1, and the ideal DCG is 3.
         let change = 1.0 - 1.0 / math::log2(3.0);
         let wrong = 1.0 / (1.0 + math::exp(-0.5));
         assert!((f64::from(out[0][0]) - change * wrong).abs() < 1e-7 && out[1][0] == -out[0][0], "{out:?}");
@@ -220,7 +226,7 @@ mod tests {
         assert!((f64::from(out[0][0]) - 0.5 * wrong).abs() < 1e-7 && summary.loss == 0.5);
     }
 
-    /// The change of each measure, from its own definition.
+    /// Compares each swap delta with the result of recomputing the metric.
     #[test]
     fn changes_are_those_of_the_measures() {
         let labels = [0.0, 1.0, 0.0, 0.0, 1.0, 1.0, 0.0];

@@ -1,6 +1,11 @@
-//! Ranges of features and who owns them. An owner takes the histograms of its range, keeps what siblings are made from
-//! by subtraction, and answers with the best split of its range; whoever asks chooses among the answers. Questions and
-//! answers are data, and owners know nothing of each other: they may stand side by side, or on different machines.
+//! Feature-parallel split search.
+//!
+//! The features are partitioned into ranges, and each range has an owner. An owner receives the merged histograms of
+//! its range, caches them for histogram subtraction, and returns the best split within the range. The caller picks the
+//! best of these results.
+//!
+//! Queries and results are plain data, and owners are independent, so they can run in one process or on different
+//! machines.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -21,102 +26,107 @@ use super::params::{Regularization, Settings};
 use super::split::{self, Candidate, Scale};
 use super::sums::Sums;
 
-/// Share of features from which a histogram is of all of them.
+/// If a tree samples at least this fraction of the columns, its histograms are built for all columns.
 const MOST: f64 = 0.7;
 
-/// What growth depends on.
+/// The inputs of split search that are the same for all nodes.
 #[derive(Debug, Clone, Copy)]
 pub struct Rules<'a> {
-    /// Parameters.
+    /// The tree hyperparameters.
     pub settings: &'a Settings,
-    /// Which splits are worth it, of these rows.
+    /// The regularization, adapted to the number of training rows.
     pub regularization: &'a Regularization,
-    /// Bins of the features.
+    /// The bins of all features.
     pub bins: &'a Bins,
-    /// Instruction set.
+    /// The SIMD instruction set.
     pub level: Level,
 }
 
-/// Two siblings, or the root, whose best splits are asked for.
+/// A request for the best splits of two sibling nodes, or of the root.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Question {
-    /// Number of the tree.
+    /// The tree index.
     pub tree: u32,
-    /// Units of gradients and hessians.
+    /// The gradient quantization scale.
     pub scale: Scale,
-    /// The node above.
+    /// The parent of the nodes, or `None` for the root.
     pub parent: Option<Parent>,
-    /// The smaller one first.
+    /// The nodes to evaluate, the smaller one first.
     pub nodes: Vec<Open>,
 }
 
-/// The node that two siblings were.
+/// The parent of two sibling nodes, and the split that created them.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Parent {
-    /// Its number.
+    /// The node index.
     pub node: u32,
-    /// Its rows.
+    /// The number of rows.
     pub rows: u64,
-    /// The feature that decided.
+    /// The bin column that it was split on.
     pub feature: u32,
-    /// How.
+    /// The bins that went left.
     pub rule: Rule,
 }
 
-/// A node that may be split.
+/// A leaf that may be split.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Open {
-    /// Its number.
+    /// The node index.
     pub node: u32,
-    /// Splits above it.
+    /// The depth, where the root has depth 0.
     pub depth: u32,
-    /// About how many rows it has; of a root they come with the first histogram.
+    /// The estimated number of rows. For a root, this is unknown until its first histogram arrives.
     pub rows: u64,
-    /// Sums of all its rows; of a root they come with the first histogram.
+    /// The gradient and Hessian sums. For a root, they are unknown until its first histogram arrives.
     pub total: Option<Pair>,
-    /// Least and largest value that its leaves may have.
+    /// The lower and upper bound on the leaf values below it, from monotone constraints.
     pub bounds: [f64; 2],
-    /// Features of the splits above.
+    /// The features of the splits above it, for interaction constraints.
     pub used: Vec<u32>,
 }
 
-/// What the owner of a range knows of a node.
+/// The result of the split search for one node in one feature range.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Answer {
-    /// The node.
+    /// The node index.
     pub node: u32,
-    /// Its rows.
+    /// The exact number of rows.
     pub rows: u64,
-    /// Sums of all its rows; `None` where the tree uses no feature of the range.
+    /// The gradient and Hessian sums. For a root, this is `None` if the tree uses no feature of the range.
     pub total: Option<Pair>,
-    /// The best split of the range.
+    /// The best split within the range.
     pub best: Option<Candidate>,
-    /// Of a root without a split: whether `min_data_per_group` is why.
+    /// For a root without a split, whether `min_data_per_group` is the reason.
     pub is_held_back: bool,
 }
 
-/// Features in ranges of `width`, rounded up to whole words; one range of no features where there are none.
+/// Partitions the features into ranges of `width`, rounded up to a multiple of eight. Returns one empty range if there
+/// are no features.
 pub fn ranges(features: usize, width: usize) -> Vec<Range<usize>> {
     let width = width.next_multiple_of(PER_WORD).max(PER_WORD);
     (0..features.max(1)).step_by(width).map(|first| first..features.min(first + width)).collect()
 }
 
-/// Who owns a range of features.
+/// Searches the splits in one range of features, and caches histograms for subtraction.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Owner {
     range: Range<usize>,
-    /// Sums by tree and node: `CELLS` for each feature of the range. What is lost is asked for again.
+    /// The cached histograms, keyed by (tree, node). If an entry is missing, the histograms of both children are
+    /// requested.
     sums: BTreeMap<(u32, u32), Sums>,
 }
 
 impl Owner {
-    /// Without sums.
+    /// Creates an owner with an empty cache.
     pub fn new(range: Range<usize>) -> Self {
         Self { range, sums: BTreeMap::new() }
     }
 
-    /// Nodes whose histograms the answer needs: none where the parent's rows are here, the smaller one where its sums are,
-    /// else both. Of a larger one with few rows it is better to have the rows.
+    /// Returns the nodes whose histograms must be built to evaluate `query`.
+    ///
+    /// None are needed if the parent is cached as rows, and only the smaller child if the parent's histogram is cached.
+    /// Otherwise both are needed. Both are also requested if even the larger child is small, because having its rows
+    /// saves later requests.
     pub fn needs(&self, question: &Question) -> Vec<u32> {
         let held = question.parent.and_then(|parent| Some((parent, self.sums.get(&(question.tree, parent.node))?)));
         let count = match (held, question.nodes.as_slice()) {
@@ -127,8 +137,8 @@ impl Owner {
         question.nodes.iter().take(count).map(|open| open.node).collect()
     }
 
-    /// The best splits of the range, in the order of the question's nodes. `histograms` are those of
-    /// [`Owner::needs`], merged over all shards.
+    /// Returns the best split in this range for each node of `query`. `histograms` are those that
+    /// [`FeatureRangeOwner::required_histograms`] listed, merged over all shards.
     pub fn answer(&mut self, rules: Rules<'_>, question: &Question, histograms: Vec<Histogram>) -> Vec<Answer> {
         if rules.settings.together > 1 {
             return self.answer_classes(rules, question, histograms);
@@ -147,7 +157,7 @@ impl Owner {
                 self.sums.insert((tree, small.node), Sums::Few(a));
                 self.sums.insert((tree, large.node), Sums::Few(b));
             }
-            // The larger sibling is the parent without the smaller one.
+            // Histogram subtraction: the larger sibling is the parent minus the smaller one.
             (Some((parent, sums)), [small, large], &[own]) => {
                 let rest = parent.rows - own;
                 let sums = sums.without(&self.sums[&(tree, small.node)], rest);
@@ -159,11 +169,11 @@ impl Owner {
         question.nodes.iter().zip(rows).map(|(open, rows)| self.search(rules, question, open, rows)).collect()
     }
 
-    /// Answers the questions of one step in parallel, each with its histograms. Their parents are all different.
+    /// Evaluates the queries of one step in parallel, each with its histograms. They must all have different parents.
     pub(super) fn answer_all(&mut self, rules: Rules<'_>, questions: Vec<(Question, Vec<Histogram>)>) -> Vec<Vec<Answer>> {
         const MIN_FEATURES: usize = 32;
         let is_large = questions.len() * self.range.len() >= MIN_FEATURES;
-        // Each question works on an owner of its own, which has only the sums of its parent.
+        // Give each query a temporary owner that holds only its parent's histogram.
         let detach = |(question, histograms): (Question, Vec<Histogram>)| {
             let parent = question.parent.and_then(|parent| self.sums.remove_entry(&(question.tree, parent.node)));
             (Self { range: self.range.clone(), sums: parent.into_iter().collect() }, question, histograms)
@@ -179,7 +189,7 @@ impl Owner {
         answered.into_iter().map(attach).collect()
     }
 
-    /// The same of a tree that tells classes apart: a histogram a node and class.
+    /// Like [`Self::evaluate`], but for multiclass trees, with one histogram per node and class.
     fn answer_classes(&mut self, rules: Rules<'_>, question: &Question, mut histograms: Vec<Histogram>) -> Vec<Answer> {
         let (tree, classes) = (question.tree, rules.settings.together);
         let parent = question.parent.and_then(|parent| Some((parent, self.sums.remove(&(tree, parent.node))?)));
@@ -212,21 +222,22 @@ impl Owner {
         question.nodes.iter().zip(nodes).map(answer).collect()
     }
 
-    /// The rows of a question's nodes from those of the node above.
+    /// Partitions the rows of a small parent into the nodes of `query`, in the query's order.
     fn children(&self, rules: Rules<'_>, question: &Question, parent: Parent, few: &Few) -> [Few; 2] {
         let missing = rules.bins.features[parent.feature as usize].missing();
         let [left, right] = few.split(parent.feature as usize - self.range.start, parent.rule, missing);
-        // The left child has the lower number.
+        // The left child has the lower node index.
         let small_is_left = question.nodes.first().map(|open| open.node) < question.nodes.get(1).map(|open| open.node);
         if small_is_left { [left, right] } else { [right, left] }
     }
 
+    /// Finds the best split of one node from its cached histogram.
     fn search(&self, rules: Rules<'_>, question: &Question, open: &Open, rows: u64) -> Answer {
         let (tree, settings) = (question.tree, rules.settings);
         let Some(sums) = self.sums.get(&(tree, open.node)) else {
             return Answer { node: open.node, rows, total: open.total, best: None, is_held_back: false };
         };
-        // Every row is in one cell of each feature of the tree.
+        // Every row is in exactly one bin of each feature, so any feature that the tree uses gives the totals.
         let first = || {
             let columns = rules.bins.columns_of(features_of_tree(settings, rules.bins, tree));
             columns.into_iter().map(|j| j as usize).find(|j| self.range.contains(j))
@@ -240,9 +251,11 @@ impl Owner {
             let find = |limits: &Regularization, features: &[u32]| {
                 split::best(rules.level, limits, rules.bins, view, features, |j| draws.threshold(j), |j| draws.lot(j))
             };
-            // Deeper, an early end makes forests of two classes better (`bench/trees/small_tables.py`: birthwt by 11 %).
+            // Only fall back to unsampled features at the root. Stopping early at deeper nodes improves binary forests
+            // (by 11% on birthwt in `bench/trees/small_tables.py`).
             let is_mixed = || open.depth == 0 && !matches!(sums, Sums::Few(few) if few.is_even());
             answer.best = self.in_turn(rules, tree, open, |features| find(rules.regularization, features), is_mixed);
+            // Find out whether `min_data_per_group` prevented a root split, so that the warning can name it.
             if open.depth == 0 && answer.best.is_none() && rules.regularization.min_data_per_group > 1 {
                 let limits = Regularization { min_data_per_group: 1, ..rules.regularization.clone() };
                 answer.is_held_back = self.in_turn(rules, tree, open, |features| find(&limits, features), || false).is_some();
@@ -251,9 +264,10 @@ impl Owner {
         answer
     }
 
-    /// The best split over the columns that a node draws. Where there is none a forest goes on to the other features, one
-    /// after the other in the order of the draw, if the node has something to part: as scikit-learn, whose trees would end
-    /// early otherwise where drawn columns have one value.
+    /// Returns the best split among the features sampled for a node.
+    ///
+    /// If there is none and `is_mixed` holds, a forest tries the remaining features one at a time in sampling order, as
+    /// scikit-learn does. Otherwise trees would stop early whenever the sampled features are constant.
     fn in_turn(
         &self,
         rules: Rules<'_>,
@@ -276,28 +290,29 @@ impl Owner {
         turns.find_map(|(feature, turn)| Some(Candidate { turn, ..find(&own(vec![feature]))? }))
     }
 
-    /// Drops a node that is not to be split.
+    /// Evicts a node that will not be split.
     pub fn forget(&mut self, tree: u32, node: u32) {
         self.sums.remove(&(tree, node));
     }
 
-    /// Drops all sums except those of the given pairs of tree and node.
+    /// Evicts all histograms except those of the given (tree, node) pairs.
     pub(super) fn retain(&mut self, nodes: &BTreeSet<(u32, u32)>) {
         self.sums.retain(|key, _| nodes.contains(key));
     }
 
-    /// Returns the heap size of the kept sums.
+    /// Returns the heap size of the cached histograms.
     pub(super) fn count_bytes(&self) -> usize {
         let width = |sums: &Sums| if matches!(sums, Sums::Wide(_)) { size_of::<Pair>() } else { size_of::<u64>() };
         self.sums.values().map(|sums| sums.len() * width(sums)).sum()
     }
 
-    /// Drops a tree.
+    /// Evicts all nodes of a tree.
     pub fn forget_tree(&mut self, tree: u32) {
         self.sums.retain(|key, _| key.0 != tree);
     }
 
-    /// Drops sums past so many cells, those of the latest nodes; gives what is left of the room.
+    /// Evicts the histograms that do not fit into `budget` cells, giving priority to earlier trees and nodes. Returns
+    /// the remaining budget.
     pub fn shrink(&mut self, mut room: usize) -> usize {
         self.sums.retain(|_, sums| match room.checked_sub(sums.len()) {
             Some(left) => {
@@ -310,12 +325,12 @@ impl Owner {
     }
 }
 
-/// Whether a node of this depth and about these rows may be split.
+/// Returns whether `max_depth` and `min_samples_leaf` allow splitting a node of this depth and row count.
 pub fn may_split(settings: &Settings, depth: u32, rows: u64) -> bool {
     settings.max_depth.is_none_or(|most| depth < most) && rows >= 2 * u64::from(settings.regularization.min_samples_leaf)
 }
 
-/// Features that a tree may use, ascending.
+/// Returns the features sampled for a tree, in ascending order.
 fn features_of_tree(settings: &Settings, bins: &Bins, tree: u32) -> Vec<u32> {
     draw(
         (0..bins.sources() as u32).collect(),
@@ -324,13 +339,13 @@ fn features_of_tree(settings: &Settings, bins: &Bins, tree: u32) -> Vec<u32> {
     )
 }
 
-/// Columns that histograms of a tree are of.
+/// Returns the columns for which a tree's histograms are built.
 pub fn histogram_features(settings: &Settings, bins: &Bins, tree: u32) -> Features {
     let (chosen, count) = (bins.columns_of(features_of_tree(settings, bins, tree)), bins.features.len());
     if chosen.len() as f64 >= MOST * count as f64 { Features::All } else { Features::Some(chosen) }
 }
 
-/// What a node draws but for its columns.
+/// The random streams of a node, other than column sampling.
 pub(super) struct Draws<'a> {
     settings: &'a Settings,
     thresholds: Stream,
@@ -343,18 +358,20 @@ impl<'a> Draws<'a> {
         Self { settings, thresholds: stream("threshold"), lots: stream("equal splits") }
     }
 
-    /// The bits by which a feature's only threshold is drawn.
+    /// Returns the random bits that choose a feature's threshold, or `None` unless thresholds are random.
     pub fn threshold(&self, feature: u32) -> Option<u64> {
         self.settings.random_thresholds.then(|| self.thresholds.bits(u128::from(feature)))
     }
 
-    /// In small nodes many features part the rows in the same way: were it always the first, trees would be alike.
+    /// Returns the random key that breaks ties between features in a forest.
+    ///
+    /// In small nodes, many features give the same partition. Always taking the first would make the trees too similar.
     pub fn lot(&self, feature: u32) -> u64 {
         if self.settings.forest && self.settings.trees > 1 { self.lots.bits(u128::from(feature)) } else { 0 }
     }
 }
 
-/// The features that a node draws, ascending, and the others in the order of the draw.
+/// Returns the features sampled for a node in ascending order, and the other permitted features in sampling order.
 fn allowed(rules: Rules<'_>, tree: u32, open: &Open) -> (Vec<u32>, Vec<u32>) {
     let settings = rules.settings;
     let mut features = features_of_tree(settings, rules.bins, tree);
@@ -367,12 +384,12 @@ fn allowed(rules: Rules<'_>, tree: u32, open: &Open) -> (Vec<u32>, Vec<u32>) {
     split_by_lot(features, settings.colsample_bynode, draws)
 }
 
-/// A share of some features, at least one, ascending.
+/// Samples a fraction of `features`, at least one, in ascending order.
 fn draw(features: Vec<u32>, share: f64, stream: Stream) -> Vec<u32> {
     split_by_lot(features, share, stream).0
 }
 
-/// The same with the others, in the order in which they would follow.
+/// Like `sample_features`, but also returns the remaining features in sampling order.
 fn split_by_lot(mut features: Vec<u32>, share: f64, stream: Stream) -> (Vec<u32>, Vec<u32>) {
     if share >= 1.0 || features.is_empty() {
         return (features, Vec::new());
@@ -408,7 +425,7 @@ mod tests {
         (x >> 40) as i64
     }
 
-    /// Cells of some rows, feature after feature: the gradient knows a little of features 9 and 41.
+    /// Builds the histogram of `rows`. The gradient depends weakly on features 9 and 41.
     fn cells(rows: std::ops::Range<usize>, range: &Range<usize>) -> Histogram {
         let mut sums = vec![[0; 2]; range.len() * CELLS];
         let count = rows.len() as u64;
@@ -423,7 +440,7 @@ mod tests {
         Histogram::of_sums(range.len(), count, Sums::of_pairs(sums, count))
     }
 
-    /// What owners of ranges of this width answer, a range each; histograms of two halves of the rows meet at the owner.
+    /// Evaluates a query on every owner. Each histogram is merged from two parts of its rows.
     fn ask(rules: Rules<'_>, owners: &mut [Owner], question: &Question, nodes: &[Range<usize>]) -> Vec<Vec<Answer>> {
         let question: Question = decode("question", &encode(question)).unwrap();
         let answer = |owner: &mut Owner| {
@@ -476,7 +493,7 @@ mod tests {
                 let mut owners: Vec<Owner> = ranges(FEATURES, width).into_iter().map(Owner::new).collect();
                 assert_eq!(owners.len(), count);
                 let mut first = ask(rules, &mut owners, &root, std::slice::from_ref(&(0..3_000)));
-                // One owner was lost: it is asked for both children.
+                // One owner loses its cache, so it needs the histograms of both children.
                 owners.last_mut().unwrap().forget(3, 0);
                 let needs: Vec<usize> = owners.iter().map(|owner| owner.needs(&children).len()).collect();
                 assert_eq!((needs.iter().sum::<usize>(), needs[count - 1]), (count + 1, 2));
@@ -499,7 +516,7 @@ mod tests {
             owner.sums.insert((1, node), Sums::Packed(vec![0; 8 * CELLS]));
         }
         assert_eq!((owner.shrink(3 * 8 * CELLS + 100), owner.sums.len()), (100, 3));
-        assert!((0..3).all(|node| owner.sums.contains_key(&(1, node))), "the first nodes are the largest");
+        assert!((0..3).all(|node| owner.sums.contains_key(&(1, node))), "the earliest nodes, which have the most rows, must stay cached");
         assert_eq!((owner.shrink(0), owner.sums.len()), (0, 0));
     }
 }

@@ -1,7 +1,8 @@
-//! The coordinator's record of which histograms the owners on workers keep, and the routing of nodes to those owners.
+//! Routing of nodes to the split search owners on workers, and the coordinator's record of the histograms that they
+//! cache.
 //!
-//! The histograms of a large node are partitioned by feature. A small node travels as its rows, and goes whole to one owner.
-//! That owner then grows everything below it without further histograms.
+//! The histograms of a large node are partitioned by feature. A small node is serialized as rows and goes to a single
+//! owner, which then grows its whole subtree without further histograms.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,7 +13,7 @@ use super::layout::PER_WORD;
 use super::ranges::{Answer, Question};
 use crate::program::reduce_scatter::slice_evenly;
 
-/// The fewest features of one owner. Narrower slices cost more in requests than they save in bytes.
+/// The minimum number of features per owner. Narrower slices cost more in requests than they save in bytes.
 const MIN_SLICE_FEATURES: usize = 2;
 
 /// The owners of a node's histogram.
@@ -24,17 +25,17 @@ pub enum NodePlacement {
     Whole(u32),
 }
 
-/// The owners of a question, and the histograms that they need from the workers.
+/// The owners of a node query, and the histograms that they need from the workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct QuestionRoute {
     pub placement: NodePlacement,
-    /// The number of leading nodes of the question whose histograms are needed.
+    /// The number of leading nodes of the query whose histograms are needed.
     pub nodes: usize,
     /// An upper bound on the words that these histograms take in a worker's accumulator.
     pub words: usize,
 }
 
-/// A node whose sums an owner keeps for its children.
+/// A node whose sums an owner caches for its children.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct CachedNode {
     placement: NodePlacement,
@@ -48,7 +49,7 @@ pub(super) struct RemoteOwners {
     partitions: u32,
     /// Whether one step covers all features. Otherwise no owner can have whole rows.
     is_single_range: bool,
-    /// Whether the roots may have so few rows that they travel as rows.
+    /// Whether the roots may be small enough to be serialized as rows.
     has_small_roots: bool,
     /// The key is the tree, the node and the first feature of the step's range.
     cached: BTreeMap<(u32, u32, usize), CachedNode>,
@@ -60,13 +61,13 @@ pub(super) fn slice_features(features: usize, partitions: u32) -> impl Iterator<
     (0..count).map(move |index| slice_evenly(features, count, index))
 }
 
-/// Returns the words that a node takes when it is kept as rows.
+/// Returns the size in words of a node that is stored as rows.
 fn count_row_words(rows: u64, features: usize) -> usize {
     rows as usize * (1 + features.div_ceil(PER_WORD))
 }
 
 impl RemoteOwners {
-    /// Creates owners that keep nothing.
+    /// Creates owners with empty caches.
     pub fn new(partitions: u32, is_single_range: bool, has_small_roots: bool) -> Self {
         Self { partitions, is_single_range, has_small_roots, cached: BTreeMap::new() }
     }
@@ -75,12 +76,12 @@ impl RemoteOwners {
         self.partitions
     }
 
-    /// Decides who answers a question about a range of features.
+    /// Decides which owners evaluate a node query for a range of features.
     pub fn route(&self, question: &Question, range: &Range<usize>) -> QuestionRoute {
         let (all, cells) = (question.nodes.len(), range.len() * CELLS);
         let by_feature = |nodes: usize| QuestionRoute { placement: NodePlacement::ByFeature, nodes, words: nodes * cells };
         let whole = |node: u32, words: usize| {
-            // Siblings have consecutive numbers, so half the number spreads questions over all partitions.
+            // Siblings have consecutive indices, so halving the index spreads the queries over all partitions.
             let placement = NodePlacement::Whole((node / 2).wrapping_add(question.tree) % self.partitions);
             QuestionRoute { placement, nodes: all, words }
         };
@@ -99,7 +100,7 @@ impl RemoteOwners {
         }
     }
 
-    /// Records that an owner has answered for a node, and so keeps its sums if they can serve its children.
+    /// Records that an owner has evaluated a node, and has cached its sums if they can serve its children.
     pub fn record(&mut self, tree: u32, range: &Range<usize>, placement: NodePlacement, answer: &Answer, can_subtract: bool) {
         let words = match placement {
             NodePlacement::Whole(_) if answer.rows <= Few::most(range.len()) as u64 => count_row_words(answer.rows, range.len()),
@@ -111,7 +112,7 @@ impl RemoteOwners {
         self.cached.insert((tree, answer.node, range.start), CachedNode { placement, words });
     }
 
-    /// Forgets all nodes except the given pairs of tree and node, and of those the ones beyond `limit` words on one owner.
+    /// Retains only the given (tree, node) pairs, up to `limit` words per owner.
     pub fn retain(&mut self, parents: &BTreeSet<(u32, u32)>, limit: usize) {
         // One budget per partition, and a last one for the slices of features.
         let mut budgets = vec![limit; self.partitions as usize + 1];

@@ -1,10 +1,11 @@
-//! Leaves whose value is a quantile of their rows' residuals, where a loss has its optimum there (absolute error: the
-//! median). A quantile is found without sorting and without moving a row: residuals are keys of the order of their
-//! f32, each round counts the weights of a leaf's rows by the next bits of their keys, and the counts, which are
-//! integers and so add up in any order, say which bits the quantile has. What comes out is the quantile of the
-//! residuals rounded to f32, exactly.
+//! Distributed radix selection of per-leaf residual quantiles.
 //!
-//! Weights are counted in units of 2⁻⁴⁹ of the sum of all, or finer.
+//! For objectives such as absolute error, the optimal leaf value is a quantile of the leaf's residuals (compare
+//! LightGBM's `RenewTreeOutput`). It is found without sorting or moving rows. Each residual is mapped to an
+//! order-preserving 32-bit key, and each pass builds a weighted histogram of the next bits of the keys. The histograms
+//! are integers, so they merge in any order. The result is the exact quantile of the residuals rounded to `f32`.
+//!
+//! Weights are quantized to 2⁻⁴⁹ of their total, or finer.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -12,37 +13,37 @@ use crate::algorithm::LearnError;
 
 use super::bins::{key_of, value_of};
 
-/// Bits of a key that each round settles, the highest first.
+/// The number of key bits that each pass determines, most significant first.
 const ROUNDS: [u32; 3] = [11, 11, 10];
-/// Cells of a round.
+/// The number of histogram buckets per pass.
 const CELLS: usize = 1 << 11;
-/// Bits of a key.
+/// The number of bits in a key.
 const KEY: u32 = 32;
 
-/// What a round asks of every row: where in its leaf its residual stands.
+/// The input of one radix selection pass.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Sought {
-    /// Number of the round, from 0.
+    /// The zero-based index of the pass.
     round: u32,
-    /// The bits that earlier rounds have settled, one key a leaf.
+    /// For each leaf, the key bits that earlier passes determined.
     prefixes: Vec<u32>,
-    /// What weights are multiplied with before they are rounded.
+    /// The scale applied to weights before they are rounded to integers.
     unit: f64,
 }
 
 impl Sought {
-    /// Bits that are settled, and bits that this round settles.
+    /// Returns the number of bits already determined, and the number that this pass determines.
     fn bits(&self) -> (u32, u32) {
         let round = (self.round as usize).min(ROUNDS.len() - 1);
         (ROUNDS[..round].iter().sum(), ROUNDS[round])
     }
 
-    /// Leaves.
+    /// Returns the number of leaves.
     pub fn leaves(&self) -> usize {
         self.prefixes.len()
     }
 
-    /// Counts rows of a leaf: residuals with their weights. Those that an earlier round has left behind do not count.
+    /// Adds a leaf's (residual, weight) pairs to its histogram, skipping those that do not match the leaf's prefix.
     pub fn count(&self, leaf: usize, rows: impl Iterator<Item = (f64, f64)>, out: &mut Counts) {
         let (settled, width) = self.bits();
         let Some(&prefix) = self.prefixes.get(leaf) else { return };
@@ -55,12 +56,12 @@ impl Sought {
     }
 }
 
-/// The f32 next to a number, a finite one.
+/// Rounds to the nearest finite `f32`.
 fn narrow(x: f64) -> f32 {
     (x as f32).clamp(f32::MIN, f32::MAX)
 }
 
-/// Weights of rows by some bits of their keys; in no memory while there are none.
+/// A weighted histogram of one digit of the residual keys. It allocates on first use.
 #[derive(Debug, Clone, Default)]
 pub struct Counts(Vec<u64>);
 
@@ -72,7 +73,7 @@ impl Counts {
         self.0[cell] += weight;
     }
 
-    /// Takes in other counts.
+    /// Adds another histogram.
     pub fn merge(&mut self, other: Self) {
         if self.0.is_empty() {
             self.0 = other.0;
@@ -81,7 +82,7 @@ impl Counts {
         }
     }
 
-    /// Cells with a weight, ascending.
+    /// Returns the non-empty buckets in ascending order.
     fn cells(&self) -> impl Iterator<Item = (u16, u64)> {
         self.0.iter().enumerate().filter(|(_, weight)| **weight > 0).map(|(cell, weight)| (cell as u16, *weight))
     }
@@ -104,7 +105,7 @@ impl<'de> Deserialize<'de> for Counts {
         let mut out = Self::default();
         for (cell, weight) in Vec::<(u16, u64)>::deserialize(deserializer)? {
             if usize::from(cell) >= CELLS {
-                return Err(de::Error::custom("counts of a leaf are damaged"));
+                return Err(de::Error::custom("corrupt residual histogram"));
             }
             out.add(usize::from(cell), weight);
         }
@@ -112,37 +113,41 @@ impl<'de> Deserialize<'de> for Counts {
     }
 }
 
-/// Quantiles under search, one a leaf.
+/// The state of the radix selection of one quantile per leaf.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Search {
-    /// Share of a leaf's weight up to its quantile.
+    /// For each leaf, the fraction of its weight up to and including the quantile.
     shares: Vec<f64>,
+    /// The input of the next pass.
     sought: Sought,
-    /// Weight up to the quantile among the rows of its prefix; 0: the leaf's rows weigh nothing.
+    /// For each leaf, the weighted rank of the quantile among the rows that match its prefix, or 0 if the leaf has no
+    /// weight.
     ranks: Vec<u64>,
 }
 
 impl Search {
-    /// The quantile of a probability in each of some leaves of so many rows, which weigh no more than `total` together.
+    /// Starts a search for the `probability` quantile of each leaf. `rows` holds the row count of each leaf, and
+    /// `total` is an upper bound on their combined weight.
     pub fn new(probability: f64, rows: &[u64], total: f64) -> Self {
         let sought = Sought { round: 0, prefixes: vec![0; rows.len()], unit: unit(total) };
         let shares = rows.iter().map(|&rows| share_of(probability, rows)).collect();
         Self { shares, sought, ranks: vec![0; rows.len()] }
     }
 
-    /// What the next round asks.
+    /// Returns the input of the next pass.
     pub fn sought(&self) -> &Sought {
         &self.sought
     }
 
-    /// Takes in the counts of a round, one a leaf. The quantiles, when the last round is in: of `n` residuals in order
-    /// the one that is next to place p (n + 1), the lower of two (Weibull's position), weights standing for counts; 0
-    /// where rows weigh nothing.
+    /// Applies the histograms of one pass, and returns the quantiles after the last pass.
+    ///
+    /// The quantile of `n` sorted residuals is the one nearest to position p (n + 1), the Weibull plotting position,
+    /// taking the lower one on a tie. Weights act as counts. A leaf with no weight gets 0.
     ///
     /// # Errors
-    /// The counts are not one for each leaf, or of another round.
+    /// Returns an error unless there is one histogram per leaf and they belong to this pass.
     pub fn take(&mut self, counts: &[Counts]) -> Result<Option<Vec<f64>>, LearnError> {
-        let foreign = || LearnError::Data("counts of leaves are of another step than was asked for".into());
+        let foreign = || LearnError::Data("the residual histograms do not match the current step".into());
         if counts.len() != self.ranks.len() {
             return Err(foreign());
         }
@@ -161,26 +166,26 @@ impl Search {
     }
 }
 
-/// The power of two that brings a sum of weights to between 2⁴⁹ and 2⁵⁰.
+/// Returns the power of two that scales the weight sum `total` to between 2⁴⁹ and 2⁵⁰.
 pub(super) fn unit(total: f64) -> f64 {
     let exponent = (total.to_bits() >> 52 & 0x7ff) as i64 - 1023;
     let scale = (49 - exponent).clamp(-1000, 1000);
     f64::from_bits(((1023 + scale) as u64) << 52)
 }
 
-/// The share of `n` rows up to a quantile: p (n + 1) less half a row, of all.
+/// Returns the fraction of `rows` rows up to the quantile: (p (n + 1) − 1/2) / n.
 fn share_of(probability: f64, rows: u64) -> f64 {
     probability + (probability - 0.5) / rows.max(1) as f64
 }
 
-/// The least whole weight that is a share of a total, at least 1 of what is not nothing.
+/// Returns `ceil(fraction * total)`, which is at least 1 unless `total` is 0.
 fn rank_of(share: f64, total: u64) -> u64 {
     let exact = share * total as f64;
     let below = exact as u64;
     (below + u64::from((below as f64) < exact)).clamp(1.min(total), total)
 }
 
-/// The cell where a rank is reached; the rank becomes that among the rows of the cell.
+/// Returns the bucket that contains `rank`, and makes `rank` relative to that bucket.
 fn descend(counts: &Counts, rank: &mut u64) -> Option<u32> {
     for (cell, weight) in counts.cells() {
         if weight >= *rank {
@@ -196,7 +201,7 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    /// Quantiles of leaves whose rows are spread over `shards`, merged in reverse.
+    /// Computes the leaf quantiles with the rows spread over `shards` shards, which are merged in reverse order.
     fn search(probability: f64, leaves: &[Vec<(f64, f64)>], shards: usize) -> Vec<f64> {
         let total = leaves.iter().flatten().map(|(_, weight)| weight).sum();
         let rows: Vec<u64> = leaves.iter().map(|rows| rows.len() as u64).collect();
@@ -220,7 +225,7 @@ mod tests {
         }
     }
 
-    /// By sorting.
+    /// Reference implementation: computes the quantile by sorting.
     fn sorted(probability: f64, rows: &[(f64, f64)]) -> f64 {
         let mut rows = rows.to_vec();
         rows.sort_by(|a, b| a.0.total_cmp(&b.0));
@@ -275,6 +280,6 @@ mod tests {
         search.sought().count(0, [(1.0, 1.0)].into_iter(), &mut counts);
         assert!(search.take(&[counts.clone(), counts]).unwrap().is_none());
         let error = search.take(&[Counts::default(), Counts::default()]).unwrap_err().to_string();
-        assert!(error.contains("another step"), "{error}");
+        assert!(error.contains("do not match the current step"), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! Boosting where quantiles are asked of the rows: the score to begin with, and the values of leaves.
+//! Boosting steps for quantile objectives, which compute the base score and the leaf values as quantiles.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,7 @@ use super::partial::Partial;
 use super::renewal::{Counts, Search, Sought};
 use super::survey::Survey;
 
-/// Trees with all their splits, whose leaves' values are under search.
+/// Fully grown trees whose leaf values are being recomputed as residual quantiles.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Renewing {
     grown: Vec<Grown>,
@@ -19,30 +19,31 @@ pub struct Renewing {
 }
 
 impl Renewing {
-    /// What the next step asks.
+    /// Returns the input of the next pass.
     pub(super) fn sought(&self) -> &Sought {
         self.search.sought()
     }
 }
 
-/// Leaves of a tree, ascending.
+/// Returns the leaves of a tree in ascending order.
 fn leaves(tree: &Grown) -> impl Iterator<Item = usize> + use<> {
     tree.split_of().into_iter().enumerate().filter(|(_, split)| split.is_none()).map(|(leaf, _)| leaf)
 }
 
-/// Weight of all training rows.
+/// Returns the total weight of the training rows.
 fn weight(survey: &Survey) -> f64 {
     survey.weighted(None).iter().sum()
 }
 
 impl Boosting {
-    /// The quantile to begin with, if predictions begin with one; a model that is gone on from has its base.
+    /// Starts the search for the base score if the objective needs a quantile. A warm-start model already has its base
+    /// score.
     pub(super) fn search_base(&self, survey: &Survey) -> Option<Search> {
         let probability = self.objective.quantile().filter(|_| self.settings.earlier.is_none())?;
         Some(Search::new(probability, &[survey.rows], weight(survey)))
     }
 
-    /// Weights of a shard's training targets, their offsets taken off, by their size.
+    /// Builds a shard's histogram of training targets minus offsets for one pass of the search.
     pub(super) fn targets(shard: &EncodedShard, sought: &Sought) -> Result<Partial, LearnError> {
         let Some(target) = &shard.target else {
             return Err(LearnError::Data("there is no target: name the column in `columns.target`".into()));
@@ -54,6 +55,7 @@ impl Boosting {
         Ok(Partial::Counts(vec![out]))
     }
 
+    /// Advances the search for the base score by one pass.
     pub(super) fn take_targets(&self, state: &mut State, counts: &[Counts]) -> Result<Progress, LearnError> {
         let found = state.search.as_mut().map(|search| search.take(counts)).transpose()?.flatten();
         if let Some(found) = found {
@@ -62,7 +64,7 @@ impl Boosting {
         self.begin_unless_asking(state)
     }
 
-    /// Trees whose leaves are quantiles wait for them; others come back as they are.
+    /// Starts the search for the leaf quantiles and returns `None`. For other objectives, returns the trees unchanged.
     pub(super) fn renew(&self, state: &mut State, grown: Vec<Grown>) -> Option<Vec<Grown>> {
         let (Some(probability), Some(survey)) = (self.objective.quantile(), &state.survey) else { return Some(grown) };
         let rows: Vec<u64> = grown.iter().flat_map(|tree| leaves(tree).map(|leaf| tree.rows[leaf])).collect();
@@ -71,8 +73,8 @@ impl Boosting {
         None
     }
 
-    /// Takes in counts of residuals; the last round gives the leaves their values, as steps ask for them: tree after
-    /// tree, ascending.
+    /// Advances the search for the leaf quantiles by one pass. After the last pass, assigns the leaf values, tree by
+    /// tree and in ascending node order.
     pub(super) fn take_residuals(&self, state: &mut State, counts: &[Counts]) -> Result<Progress, LearnError> {
         let found = state.renewing.as_mut().map(|renewing| renewing.search.take(counts)).transpose()?.flatten();
         let (Some(found), true) = (found, state.renewing.is_some()) else { return Ok(Progress::Continue) };

@@ -1,5 +1,6 @@
-//! The rounds of boosting at the coordinator: units of the gradients, batches of trees, when to stop. A forest is one
-//! round after another without looking at gradients again.
+//! The boosting loop on the coordinator: gradient scales, tree batches and stopping criteria.
+//!
+//! A forest runs the same loop without recomputing the gradients between rounds.
 
 use crate::algorithm::{LearnError, Progress};
 
@@ -12,16 +13,16 @@ use super::ranges::Rules;
 use super::split::Scale;
 
 impl Boosting {
-    /// Losses after the rounds so far, and units of gradients and hessians; begins a round.
+    /// Records the losses and gradient scales after the rounds so far, then starts the next round or stops.
     pub(super) fn take_slopes(&self, state: &mut State, extent: &Extent) -> Result<Progress, LearnError> {
         let outputs = self.objective.outputs();
         if extent.most.len() != outputs || extent.spread.len() != outputs {
-            return Err(LearnError::Data("gradients are of another number of scores than the objective".into()));
+            return Err(LearnError::Data("the number of gradient outputs does not match the objective".into()));
         }
         let rounds = state.trees.len() / outputs;
         let losses = self.losses(state, extent)?;
         if self.settings.forest {
-            // Between no trees and all of them nothing is measured.
+            // A forest is only evaluated before the first tree and after the last, so pad the rounds in between.
             let last = state.losses.last().copied();
             state.losses.extend(last.map(|l| std::iter::repeat_n(l, rounds - 1)).into_iter().flatten());
         }
@@ -39,20 +40,21 @@ impl Boosting {
 
     fn losses(&self, state: &State, extent: &Extent) -> Result<Losses, LearnError> {
         let (Some(survey), Some(begin)) = (&state.survey, &state.begin) else {
-            return Err(LearnError::Data("gradients came before the survey".into()));
+            return Err(LearnError::Data("received gradients before the dataset statistics".into()));
         };
         let train = extent.train.value() / survey.weighted(begin.class_weight.as_deref()).iter().sum::<f64>();
         let weight = survey.validation.value();
         let validation = (weight > 0.0).then(|| extent.validation.value() / weight);
         if extent.overflow || !train.is_finite() || validation.is_some_and(|v| !v.is_finite()) {
             return Err(LearnError::Data(
-                "the loss overflows: scale the target, or set `learning_rate` lower or `min_child_weight` higher".into(),
+                "the loss overflows: scale the target, decrease `learning_rate` or increase `min_child_weight`".into(),
             ));
         }
         Ok(Losses { train, validation })
     }
 
-    /// Units of each output; none for a class that no training row has, so that its trees stay leaves of 0.
+    /// Returns the quantization scale of each output. It is zero for a class without training rows, so that its trees
+    /// are single leaves with value 0.
     fn scales(&self, state: &State, extent: &Extent) -> Vec<Scale> {
         let weights = state.survey.as_ref().map(|survey| survey.class_weights()).unwrap_or_default();
         let scale = |(output, most): (usize, &[f32; 2])| {
@@ -63,7 +65,7 @@ impl Boosting {
         extent.most.iter().enumerate().map(scale).collect()
     }
 
-    /// The trees that grow next: of a round or, of a forest, of several.
+    /// Returns the next batch of trees, from one boosting round or from several rounds of a forest.
     fn next_batch(&self, state: &State) -> Batch {
         let (settings, outputs) = (&self.settings, state.scales.len());
         let first = state.trees.len();
@@ -72,7 +74,8 @@ impl Boosting {
         let leaves = u64::from(settings.max_leaves).min(deepest).min(rows);
         let rounds = if settings.forest { settings.trees as usize } else { first / outputs + 1 };
         if settings.together > 1 {
-            // A tree a round, which has the number of the first class. Weights are all that it sums up.
+            // Grow one multiclass tree per round, using the tree index of the first class. Its histograms only sum
+            // weights.
             let weight = state.scales.iter().fold(0.0, |most, scale| if scale.hessian > most { scale.hessian } else { most });
             let scale = Scale { gradient: weight, hessian: weight, dispersion: 0.0 };
             let first = first / outputs;
@@ -83,6 +86,7 @@ impl Boosting {
         Batch::new((first..end).map(|tree| (tree as u32, state.scales[tree % outputs])))
     }
 
+    /// Returns whether `give_up_above` prunes the fit.
     pub(super) fn gives_up(&self, state: &State) -> bool {
         self.settings.give_up_above.is_some_and(|bar| {
             let losses: Vec<f64> = state.losses.iter().filter_map(|losses| losses.validation).collect();
@@ -99,19 +103,20 @@ impl Boosting {
         self.grow(state, |batch, rules| batch.take(&self.settings.limits, rules, histograms))
     }
 
-    /// Applies the result of a histogram step to the trees under way, and decides whether training continues.
+    /// Applies the result of a histogram step to the growing trees, and decides whether training continues.
     pub(super) fn grow(
         &self,
         state: &mut State,
         apply: impl FnOnce(&mut Batch, Rules<'_>) -> Result<(), LearnError>,
     ) -> Result<Progress, LearnError> {
         let (Some(begin), Some(batch)) = (&state.begin, &mut state.growing) else {
-            return Err(LearnError::Data("histograms came before a tree was begun".into()));
+            return Err(LearnError::Data("received histograms, but no tree is being grown".into()));
         };
         let regularization = &self.settings.regularization.of_rows(state.survey.as_ref().map_or(0, |survey| survey.rows));
         let rules = Rules { settings: &self.settings, regularization, bins: &begin.bins, level: self.level };
         apply(batch, rules)?;
-        // A round without splits adds nothing; where nothing is drawn, none after it would.
+        // A round without splits adds nothing. Without sampling or dropout, every later round would be the same, so
+        // stop.
         let drops = self.settings.dropout.is_some();
         let drawn = [self.settings.subsample, self.settings.colsample_bytree, self.settings.colsample_bynode];
         let whole = batch.len() == state.scales.len();
@@ -125,7 +130,7 @@ impl Boosting {
 
     pub(super) fn take_leaves(&self, state: &mut State, sums: &[LeafSum]) -> Result<Progress, LearnError> {
         let (Some(begin), Some(batch)) = (&state.begin, state.growing.take()) else {
-            return Err(LearnError::Data("sums of leaves came before a tree was begun".into()));
+            return Err(LearnError::Data("received leaf sums, but no tree is being grown".into()));
         };
         let grown = batch.finish(&self.settings, &begin.base, begin.weight_unit, sums)?;
         match self.renew(state, grown) {
@@ -137,7 +142,7 @@ impl Boosting {
         }
     }
 
-    /// Trees are finished: those of the round or the forest that are left grow next.
+    /// Appends finished trees, and starts the next batch if the round or forest is incomplete.
     pub(super) fn take_trees(&self, state: &mut State, grown: Vec<Grown>) -> Result<Progress, LearnError> {
         state.trees.extend(grown);
         let in_round = !state.trees.len().is_multiple_of(state.scales.len());

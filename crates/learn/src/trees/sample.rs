@@ -1,5 +1,7 @@
-//! The fixed sample of training rows that bins are made from: whom it takes is a function of seed, shard and row
-//! alone. Values travel as keys in any order; the sum of two samples is all their keys.
+//! Bernoulli sample of the training rows from which bins are computed, like LightGBM's `bin_construct_sample_cnt`.
+//!
+//! Whether a row is sampled depends only on the seed, shard and row. Values are stored as order-preserving keys, and
+//! samples are merged by concatenation.
 
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -8,12 +10,12 @@ use crate::philox::Stream;
 
 use super::bins::within;
 
-/// Rows that the sample aims at.
+/// The target number of sampled rows.
 pub const SAMPLE: u64 = 1 << 18;
-/// Columns of one step: a partial stays below 64 MiB.
+/// The number of columns sampled per step, which keeps a partial result below 64 MiB.
 pub const COLUMNS: usize = 32;
 
-/// Below this number of 64 random bits a row is in the sample; `None`: everyone is.
+/// Returns the threshold below which a row's 64-bit random key puts it in the sample, or `None` to sample all rows.
 pub fn threshold(rows: u64) -> Option<u64> {
     if rows <= SAMPLE {
         return None;
@@ -21,7 +23,7 @@ pub fn threshold(rows: u64) -> Option<u64> {
     Some(((u128::from(SAMPLE) << 64) / u128::from(rows)) as u64)
 }
 
-/// Rows of the sample among the first `rows` of a shard.
+/// Returns the sampled rows among the first `rows` of a shard.
 pub fn chosen(seed: u64, shard: u32, rows: usize, threshold: Option<u64>) -> Vec<u32> {
     let Some(threshold) = threshold else { return (0..rows as u32).collect() };
     let stream = Stream::new(seed, "bins", 0, u64::from(shard));
@@ -31,28 +33,29 @@ pub fn chosen(seed: u64, shard: u32, rows: usize, threshold: Option<u64>) -> Vec
 /// The key of 0.
 const ZERO: u64 = 1 << 63;
 
-/// A number as a key of the same order; both zeros are one. A number with few digits has a key that ends in zeros.
+/// Maps a number to an order-preserving key. +0 and −0 get the same key. A number with few significant bits has a key
+/// with many trailing zeros.
 pub fn key_of(x: f64) -> u64 {
     let size = x.to_bits() & !ZERO;
     if x < 0.0 { ZERO - size } else { ZERO + size }
 }
 
-/// The number of a key.
+/// Returns the value of a key; the inverse of [`key_of`].
 pub fn value_of(key: u64) -> f64 {
     if key < ZERO { -f64::from_bits(ZERO - key) } else { f64::from_bits(key - ZERO) }
 }
 
-/// Values of a column in the sample: keys of f64, and how many are missing.
+/// The sampled values of one column.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Keys {
-    /// In any order.
+    /// The keys of the non-missing values, in any order.
     pub keys: Vec<u64>,
-    /// Missing values.
+    /// The number of missing values.
     pub missing: u64,
 }
 
 impl Keys {
-    /// Takes in a value.
+    /// Adds a value.
     pub fn add(&mut self, x: f64) {
         if x.is_nan() {
             self.missing += 1;
@@ -61,7 +64,7 @@ impl Keys {
         }
     }
 
-    /// Takes in another sample.
+    /// Adds another sample.
     pub fn merge(&mut self, other: Self) {
         if self.keys.is_empty() {
             self.keys = other.keys;
@@ -71,15 +74,15 @@ impl Keys {
         self.missing += other.missing;
     }
 
-    /// All keys, ascending.
+    /// Returns all keys in ascending order.
     pub fn sorted(mut self) -> Vec<u64> {
-        // They have come in ascending runs, which this sort merges.
+        // The keys arrive in sorted runs, which the stable sort merges efficiently.
         self.keys.sort();
         self.keys
     }
 }
 
-/// Ascending keys without zeros at their ends, as the differences between neighbours, which postcard writes in few bytes.
+/// Sorted keys, delta-encoded and without their common trailing zeros, so that postcard's varints are short.
 struct Ascending<'a> {
     keys: &'a [u64],
     zeros: u32,
@@ -98,7 +101,7 @@ impl Serialize for Ascending<'_> {
 }
 
 impl Serialize for Keys {
-    /// Sorted, so that equal samples are equal bytes.
+    /// Serializes the keys in sorted order, so that equal samples have equal bytes.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut sorted = self.keys.clone();
         sorted.sort_unstable();

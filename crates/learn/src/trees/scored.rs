@@ -1,4 +1,4 @@
-//! A binned shard with its scores after some trees, and what follows from them: gradients and losses.
+//! Incremental score cache for a binned shard, and the gradients and losses computed from it.
 
 use std::ops::Range;
 
@@ -27,25 +27,26 @@ use super::sparse::layout::SparseBins;
 use super::survey::is_usable;
 use super::work::{Bench, BenchHeader};
 
-/// A shard that was binned.
+/// A binned shard with its current scores, gradients and row partitions.
 #[derive(Debug)]
 pub(super) struct Scored {
     pub(super) binned: Binned,
-    /// Trees in the scores.
+    /// The number of trees included in `scores`.
     trees: usize,
-    /// Of training and validation rows, one output after the other.
+    /// The raw scores of the training and validation rows, in output-major order.
     scores: Vec<f64>,
-    /// The same of the model that stands before the first tree, if there is one.
+    /// The scores of the warm-start model, if any.
     earlier: Option<Vec<f64>>,
-    /// Of a round: what the trees that it is grown without add to the scores.
+    /// For DART, a round and the contribution of its dropped trees to the scores.
     lost: Option<(usize, Vec<f64>)>,
-    /// Of the training rows, one output after the other, after `sloped` trees.
+    /// The gradients of the training rows, in output-major order.
     pub(super) slopes: Vec<Slope>,
+    /// The number of trees for which `gradients` was computed, and the resulting statistics.
     pub(super) sloped: Option<(usize, Extent)>,
     pub(super) bench: Bench,
 }
 
-/// The parts of a spilled [`Scored`] that are not arrays.
+/// The parts of a spilled [`ScoredShard`] that are not arrays.
 #[derive(Serialize, Deserialize)]
 struct ScoredHeader {
     rows: usize,
@@ -59,7 +60,7 @@ struct ScoredHeader {
 }
 
 impl Scored {
-    /// Before any tree.
+    /// Creates the state before the first tree.
     pub(super) fn new(binned: Binned, context: Context<'_>, shard: &EncodedShard) -> Result<Self, LearnError> {
         let earlier = context.settings.earlier.as_ref().map(|model| scores_of(model, context.schema, shard, binned.rows()));
         let scores = match &earlier {
@@ -70,7 +71,7 @@ impl Scored {
         Ok(Self { binned, trees: 0, scores, earlier, lost: None, slopes, sloped: None, bench })
     }
 
-    /// Bytes on the heap.
+    /// Returns the heap size in bytes.
     pub(super) fn bytes(&self) -> usize {
         let more = self.earlier.as_ref().map_or(0, Vec::len) + self.lost.as_ref().map_or(0, |(_, lost)| lost.len());
         self.binned.bytes() + (self.scores.len() + more + self.slopes.len()) * 8 + self.bench.bytes()
@@ -100,7 +101,7 @@ impl Scored {
         sections
     }
 
-    /// Restores the state from the sections of [`Scored::save`].
+    /// Restores the state from the sections of [`ScoredShard::save`].
     pub(super) fn load(sections: &mut SectionReader<'_>) -> Result<Self, LearnError> {
         let ScoredHeader { rows, features, is_sparse, trees, has_earlier, lost_round, sloped, bench } = sections.header()?;
         let binned = match is_sparse {
@@ -113,13 +114,13 @@ impl Scored {
         Ok(Self { binned, trees, scores, earlier, lost, slopes, sloped, bench: Bench::load(bench, sections)? })
     }
 
-    /// A score of a row without the trees that the round under way is grown without.
+    /// Returns a row's score, excluding the trees that DART drops in the current round.
     pub(super) fn left(&self, output: usize, row: usize) -> f64 {
         let at = output * self.binned.rows() + row;
         self.scores[at] - self.lost.as_ref().map_or(0.0, |(_, lost)| lost[at])
     }
 
-    /// Gradients and losses after `trees` trees.
+    /// Computes the gradients and losses of the first `trees` trees, unless they are up to date.
     pub(super) fn advance_to_slopes(
         &mut self,
         context: Context<'_>,
@@ -133,7 +134,7 @@ impl Scored {
         self.slope(context, shard)
     }
 
-    /// Trees under way at their splits.
+    /// Brings the row partitions of the growing trees up to date with their splits.
     pub(super) fn advance_to_splits(
         &mut self,
         context: Context<'_>,
@@ -142,12 +143,12 @@ impl Scored {
     ) -> Result<(), LearnError> {
         let outputs = context.objective.outputs();
         let Some(first) = parts.first() else { return Ok(()) };
-        // Trees of a forest do not see each other.
+        // The trees of a forest are independent, so they all use the initial gradients.
         let seen = if context.settings.forest { 0 } else { first.tree as usize / outputs * outputs };
         self.advance_to_slopes(context, shard, seen)?;
         let finished = context.finished();
         if !context.settings.forest {
-            // Trees of this round that are finished go to the scores while their rows are known by node.
+            // Add the finished trees of this round to the scores while their row partitions are still available.
             while self.trees < finished && self.bench.of(self.trees).is_some() {
                 self.add_next(context, shard)?;
             }
@@ -157,7 +158,8 @@ impl Scored {
         Ok(())
     }
 
-    /// Scores after `trees` trees: from where they are, or from the beginning if they are newer.
+    /// Updates the scores to include exactly `trees` trees, restarting from the base scores if they already include
+    /// more.
     fn advance_scores(&mut self, context: Context<'_>, shard: &EncodedShard, trees: usize) -> Result<(), LearnError> {
         let (begin, outputs) = (context.begin()?, context.objective.outputs());
         if self.trees > trees {
@@ -183,7 +185,8 @@ impl Scored {
         Ok(())
     }
 
-    /// Adds the next finished tree to the scores. With the first of a round those that it was grown without give way.
+    /// Adds the next finished tree to the scores. At the first tree of a DART round, it also scales down the dropped
+    /// trees.
     fn add_next(&mut self, context: Context<'_>, shard: &EncodedShard) -> Result<(), LearnError> {
         let outputs = context.objective.outputs();
         let dropped = context.dropped(self.trees / outputs);
@@ -198,7 +201,7 @@ impl Scored {
         Ok(())
     }
 
-    /// What the trees that the next round is grown without add to the scores: made once a round.
+    /// Computes the contribution of the trees that the next round drops, once per round.
     fn lose(&mut self, context: Context<'_>) -> Result<(), LearnError> {
         let outputs = context.objective.outputs();
         let round = self.trees / outputs;
@@ -221,7 +224,8 @@ impl Scored {
         Ok(())
     }
 
-    /// Adds the next finished tree to the scores: by the partition where it is of this tree, and a sieve is not quicker.
+    /// Adds the next finished tree to the scores. It uses the tree's row partition if that is available and SIMD
+    /// traversal would not be faster.
     fn add_tree(&mut self, context: Context<'_>, shard: &EncodedShard, weight: f64) -> Result<(), LearnError> {
         let (tree, rows) = (context.tree(self.trees)?, self.binned.rows());
         let added = Added::new(context, tree, weight)?;
@@ -239,6 +243,7 @@ impl Scored {
                 let value = tree.values[node] * weight;
                 work.partition.node(tree.node_then(node)).iter().for_each(|&row| scores[usize::from(row)] += value);
             }
+            // The partition does not cover validation rows or unsampled rows, so traverse the tree for those.
             if is_whole {
                 added.add(&self.binned, work.partition.rows(), scores);
             } else {
@@ -251,7 +256,8 @@ impl Scored {
         Ok(())
     }
 
-    /// Gradients of the scores, without what the next round is grown without, and losses of the scores as they are.
+    /// Computes the losses of the current scores, and the gradients of the scores without the next round's dropped
+    /// trees.
     fn slope(&mut self, context: Context<'_>, shard: &EncodedShard) -> Result<(), LearnError> {
         self.lose(context)?;
         let train = shard.range(Segment::Train);
@@ -294,7 +300,7 @@ impl Scored {
         Ok(())
     }
 
-    /// Σ weight · loss of the validation rows that can be measured.
+    /// Returns the weighted sum of losses over the validation rows that have a valid target and weight.
     fn validation_loss(&self, context: Context<'_>, shard: &EncodedShard, target: &[f64]) -> f64 {
         let rows = shard.range(Segment::Validation);
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
@@ -316,7 +322,7 @@ impl Scored {
     }
 }
 
-/// A tree whose values times a factor go to scores.
+/// Adds the leaf values of a tree, multiplied by a factor, to the scores.
 struct Added<'a> {
     level: Level,
     bins: &'a Bins,
@@ -339,7 +345,7 @@ impl<'a> Added<'a> {
         })
     }
 
-    /// To the scores of all rows from one on.
+    /// Updates the scores of all rows from `first` onward.
     fn add(&self, binned: &Binned, first: usize, scores: &mut [f64]) {
         match self.sieve.as_ref().zip(binned.columns().get(first..)) {
             Some((sieve, bins)) => sieve.add(self.level, bins, binned.rows(), &mut scores[first..]),
@@ -347,7 +353,7 @@ impl<'a> Added<'a> {
         }
     }
 
-    /// To those of some rows, one by one.
+    /// Updates the scores of the given rows without SIMD traversal.
     fn walk(&self, binned: &Binned, rows: impl Iterator<Item = usize>, scores: &mut [f64]) {
         if let Some(sparse) = binned.sparse() {
             let rows: Vec<u16> = rows.map(|row| row as u16).collect();
@@ -367,13 +373,13 @@ impl<'a> Added<'a> {
     }
 }
 
-/// Scores of a model, one output after the other.
+/// Returns the raw scores of a model in output-major order.
 fn scores_of(model: &TreeModel, schema: &Schema, shard: &EncodedShard, rows: usize) -> Vec<f64> {
     let (outputs, scores) = (model.outputs(), model.scores(schema, shard, 0..rows, model.trees.len()));
     (0..outputs).flat_map(|output| scores.iter().skip(output).step_by(outputs).copied()).collect()
 }
 
-/// Some rows of a shard as those of queries.
+/// Returns a range of a shard's rows as input for a ranking objective.
 fn query_rows<'a>(shard: &'a EncodedShard, scores: &'a [f64], rows: Range<usize>) -> Result<Rows<'a>, LearnError> {
     let (Some(target), Some(query)) = (&shard.target, &shard.query) else {
         return Err(LearnError::Data(NO_QUERY.into()));
@@ -382,7 +388,7 @@ fn query_rows<'a>(shard: &'a EncodedShard, scores: &'a [f64], rows: Range<usize>
     Ok(Rows { scores: &scores[rows.clone()], target: &target[rows.clone()], weight, query: &query[rows] })
 }
 
-/// Scores before any tree, one output after the other.
+/// Returns the base scores plus offsets, in output-major order.
 fn beginning(begin: &Begin, shard: &EncodedShard, rows: usize) -> Vec<f64> {
     let mut out = Vec::with_capacity(rows * begin.base.len());
     for base in &begin.base {

@@ -1,8 +1,10 @@
-//! Whether any threshold of a feature may be worth as much as the best split so far: in f32, without a division, and rather yes than
-//! no. Most features are turned away here at a third of the cost of the search, and no split is another for it.
+//! Gain prefilter: a cheap test of whether any threshold of a feature can match the best split so far.
 //!
-//! G²/H + G'²/H' ≥ T is G²·H' + G'²·H ≥ T·H·H'. All terms are positive, so roundings stay relative. `l1`, bounds and a monotone order only
-//! make sides worth less.
+//! The test uses `f32` and no division, and errs toward accepting. It rejects most features at a third of the cost of
+//! the full search, and never changes which split is chosen.
+//!
+//! It rewrites G²/H + G'²/H' >= T as G²·H' + G'²·H >= T·H·H'. All terms are positive, so the relative rounding error
+//! stays small. `l1`, leaf bounds and monotone constraints can be ignored, because they only lower the gain.
 
 use crate::kernels::level::Kernel;
 use crate::kernels::{Level, Vector};
@@ -10,12 +12,14 @@ use crate::kernels::{Level, Vector};
 use super::CELLS;
 use super::histogram::{Pair, pack_sums};
 
-/// A hundred times what f32 rounds away.
+/// The factor that lowers the target score by about 100 times the rounding error of `f32`.
 const SURE: f64 = 1.0 - 1e-5;
-/// Up to it `l2` and the worth let no product overflow, and from its inverse on none underflow.
+/// No product overflows while `l2` and the target score are at most this, or underflows while the score is at least its
+/// inverse.
 const MOST: f64 = 1e12;
 
-/// A node of at most 65,536 rows and what its sides must be worth together, all in units.
+/// The prefilter for a node of at most 65,536 rows, with the combined score that the children must reach. All values
+/// are in quantized units.
 #[derive(Clone, Copy)]
 pub(super) struct Screen {
     total: u64,
@@ -25,20 +29,23 @@ pub(super) struct Screen {
 }
 
 impl Screen {
-    /// `least` hessians, one or more, are what a side must have. `None` for numbers that f32 cannot be trusted with.
+    /// Creates a prefilter. `min_hessian` is the minimum Hessian sum of a child, and is at least 1. Returns `None` if
+    /// the values are outside the safe range of `f32`.
     pub fn new(total: Pair, least: f64, l2: f64, worth: f64) -> Option<Self> {
         let is_usual = l2 <= MOST && (1.0 / MOST..=MOST).contains(&worth);
         is_usual.then(|| Self { total: pack_sums(total), least: least as i32, l2: l2 as f32, worth: (worth * SURE) as f32 })
     }
 
-    /// Of the cells of a feature, of which `missing` is the last in use.
+    /// Returns whether any threshold of a feature may reach the target score. `missing` is its missing-value bin, the
+    /// last one in use.
     pub fn passes(self, level: Level, cells: &[u64; CELLS], missing: usize) -> bool {
         let with = |more| level.run(Look { screen: self, cells: &cells[..missing.next_multiple_of(32)], more });
         with(0) || (cells[missing] != 0 && with(cells[missing]))
     }
 }
 
-/// All thresholds, with `more` on the left. Those past the last bin leave too little on the right.
+/// Tests all thresholds, with `extra_left` added to the left child. Thresholds past the last bin leave the right child
+/// too small.
 struct Look<'a> {
     screen: Screen,
     cells: &'a [u64],
@@ -56,7 +63,8 @@ impl Kernel for Look<'_> {
             sum = sum.wrapping_add(*cell);
             *out = sum;
         }
-        // SAFETY: a word is two halves, of any bits and a looser alignment.
+        // SAFETY: a `u64` has the size of two `i32` values and at least their alignment, and every bit pattern is
+        // valid.
         let halves: &[[i32; 2]; CELLS] = unsafe { &*(&raw const sums).cast() };
         let low = usize::from(cfg!(target_endian = "big"));
         let mut passed = 0u32;

@@ -1,16 +1,21 @@
-//! Exact Shapley values of trees, path-dependent: a feature that is not known goes both ways, by the cover of the
-//! children (Scott M. Lundberg et al., "Consistent individualized feature attribution for tree ensembles", 2018).
+//! Exact path-dependent TreeSHAP (Scott M. Lundberg et al., "Consistent individualized feature attribution for tree
+//! ensembles", 2018).
 //!
-//! Let a leaf of value v stand under d features; of feature j, z_j is the share of the training rows that go its way
-//! without knowing it, and o_j is 1 if the row goes its way, else 0. The leaf then counts for feature i with
+//! At a split on a feature outside the coalition, a row follows both children in proportion to their cover.
+//!
+//! Consider a leaf with value v whose path uses d distinct features. For feature j, let z_j be the fraction of training
+//! rows that follow the path at its splits, and let o_j be 1 if the explained row does and 0 otherwise. The leaf's
+//! contribution to feature i is
 //!
 //! > v · (o_i − z_i) · ∫₀¹ Π_{j≠i} (z_j (1 − t) + o_j t) dt,
 //!
-//! since ∫ tᵏ (1 − t)^(d−1−k) dt is the weight k! (d − 1 − k)! / d! of the subsets of k features. The integrand has degree
-//! d − 1, so that ⌈d / 2⌉ points of Gauss and Legendre ([`quadrature`]) give the integral itself, from products of numbers
-//! between 0 and 1, without the cancellation of algorithm 2 of that paper. A tree is laid out once ([`plan`]); then
-//! rows walk all of it side by side ([`walk`]): products go down, sums of leaves come up, an edge takes its share of the
-//! sums of all leaves under it. That is O(leaves · d) a row and tree instead of O(leaves · d²).
+//! because ∫ tᵏ (1 − t)^(d−1−k) dt equals the Shapley weight k! (d − 1 − k)! / d! of a subset of k features. The
+//! integrand has degree d − 1, so Gauss-Legendre [`quadrature`] with ⌈d / 2⌉ points is exact. It only multiplies
+//! numbers between 0 and 1, which avoids the cancellation in Algorithm 2 of the paper.
+//!
+//! Each tree is preprocessed once ([`plan`]). Blocks of rows then traverse all its edges together ([`walk`]): products
+//! are passed down, leaf sums are passed up, and each edge credits its feature with a share of the sums below it. This
+//! takes O(leaves · d) per row and tree instead of O(leaves · d²).
 
 mod plan;
 mod quadrature;
@@ -26,22 +31,24 @@ use super::model::TreeModel;
 use plan::Plan;
 use walk::Walk;
 
-/// Bytes of values and sums that are worked on at once, about.
+/// The approximate size in bytes of the values and sums of one chunk of rows.
 const AT_ONCE: usize = 16 << 20;
 
-/// Contributions to the scores of some rows: per row and score one for each feature, then the expected score (base and
-/// offset within). They add up to the score.
+/// Returns the SHAP values of `rows`.
+///
+/// For each row and output there is one value per feature, followed by the expected score, which includes the base
+/// score and offset. These values sum to the raw score.
 ///
 /// # Panics
-/// If the shard does not follow the schema that the model was checked against.
+/// Panics if the shard does not match the schema that the model was checked against.
 pub fn contributions(model: &TreeModel, schema: &Schema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
     contributions_at(Level::detect(), model, schema, shard, rows)
 }
 
-/// [`contributions`] at a given level.
+/// Computes [`contributions`] with the given instruction set.
 ///
 /// # Panics
-/// As [`contributions`].
+/// See [`contributions`].
 pub fn contributions_at(level: Level, model: &TreeModel, schema: &Schema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
     let width = model.outputs() * (schema.features.len() + 1);
     let mut out = vec![0.0; rows.len() * width];
@@ -60,14 +67,15 @@ pub fn contributions_at(level: Level, model: &TreeModel, schema: &Schema, shard:
     out
 }
 
-/// Rows that are worked on at once, in blocks of [`LANES`] side by side.
+/// The inputs and accumulators for a chunk of rows, in blocks of [`LANES`] rows.
 struct Chunk {
     rows: usize,
     features: usize,
     outputs: usize,
-    /// As [`Compared`] gives them: a list of lanes a block and feature.
+    /// The values from [`SplitInputEncoder`], indexed by block and feature.
     values: Vec<[u32; LANES]>,
-    /// Contributions so far, and expected values: lanes a block, output and feature (and, last, none).
+    /// The SHAP values so far, indexed by block, output and feature. One extra entry after the features holds the
+    /// expected value.
     sums: Vec<[f64; LANES]>,
 }
 
@@ -85,7 +93,7 @@ impl Chunk {
         Self { rows: rows.len(), features, outputs, values, sums }
     }
 
-    /// Row after row, the base and the row's offset added to what is expected.
+    /// Writes the results in row-major order, adding the base score and the row's offset to the expected value.
     fn write(&self, base: &[f64], offset: impl Fn(usize) -> f64, out: &mut [f64]) {
         let width = self.outputs * (self.features + 1);
         for row in 0..self.rows {

@@ -1,5 +1,7 @@
-//! Small trees over columns of bins, split after split for many rows at once. A row's place is a byte, so a register asks a split of
-//! 32 rows or more: up to 256 leaves it is several times quicker to ask every row every split than to lead each down its own way.
+//! SIMD traversal of trees with at most 256 leaves, over binned columns.
+//!
+//! Each row's position in the tree fits in one byte, so one vector instruction evaluates a split for 32 or more rows.
+//! For trees this small, evaluating every split for every row is several times faster than walking the tree row by row.
 
 use std::ops::Range;
 
@@ -12,16 +14,17 @@ use super::bins::{Bins, FeatureBins, bin_rows};
 use super::grown::{Grown, Rule, Span};
 use super::tree::Tree;
 
-/// Most leaves.
+/// The maximum number of leaves.
 const PLACES: usize = 256;
-/// Rows at once: their bins stay in the cache.
+/// The number of rows per chunk, chosen so that their bins stay in cache.
 const ROWS: usize = 2_048;
-/// Rows from which sieves are quicker.
+/// The minimum number of rows for which SIMD traversal is faster.
 pub(super) const LEAST_ROWS: usize = 128;
-/// Splits for each column from which binning it pays.
+/// The minimum average number of splits per column for which binning the input pays off.
 const LEAST_SPLITS: usize = 8;
 
-/// A split: those of its rows that go left keep their place, those that go right of split `i` come to place `i + 1`.
+/// A split of the rows at `position`. Rows that go left keep their position, and rows that go right at split `i` move
+/// to position `i + 1`.
 #[derive(Clone, Copy)]
 struct Cut {
     column: u32,
@@ -29,10 +32,10 @@ struct Cut {
     right: Span,
 }
 
-/// A tree of numeric splits.
+/// A tree with only numeric splits, prepared for SIMD traversal.
 pub(super) struct Sieve {
     cuts: Vec<Cut>,
-    /// By place.
+    /// The leaf value at each position.
     values: Box<[f64; PLACES]>,
 }
 
@@ -41,7 +44,8 @@ impl Sieve {
         (splits < PLACES).then(|| Self { cuts: Vec::with_capacity(splits), values: Box::new([0.0; PLACES]) })
     }
 
-    /// Of a grown tree, its values times a factor; `None` if it is too large, or splits categories.
+    /// Converts a binned tree, multiplying its values by `factor`. Returns `None` if it is too large or has categorical
+    /// splits.
     pub(super) fn of_grown(tree: &Grown, bins: &Bins, factor: f64) -> Option<Self> {
         let (mut out, mut places) = (Self::with_room(tree.splits.len())?, vec![0]);
         for split in &tree.splits {
@@ -49,12 +53,12 @@ impl Sieve {
             out.cuts.push(Cut { column: split.feature, place, right: split.rule.right(missing)? });
             places.extend([place, out.cuts.len() as u8]);
         }
-        // The last node of a place is its leaf.
+        // The last node assigned to a position is its leaf, so later values overwrite earlier ones.
         places.iter().zip(&tree.values).for_each(|(place, value)| out.values[usize::from(*place)] = value * factor);
         Some(out)
     }
 
-    /// Of a sound tree; `rule` gives the column of a split and the bins that go right.
+    /// Converts a validated model tree. `rule` returns a split's column and the bins that go right.
     fn of_tree(tree: &Tree, rule: impl Fn(usize) -> Option<(u32, Span)>) -> Option<Self> {
         let (mut out, mut places) = (Self::with_room(tree.splits())?, [0; PLACES]);
         out.values[0] = tree.value[0];
@@ -71,7 +75,7 @@ impl Sieve {
         Some(out)
     }
 
-    /// Adds to each score what its row's leaf holds. The bin of row `i` in column `j` is `bins[j * stride + i]`.
+    /// Adds each row's leaf value to its score. The bin of row `i` in column `j` is `bins[j * stride + i]`.
     pub(super) fn add(&self, level: Level, bins: &[u8], stride: usize, scores: &mut [f64]) {
         for (chunk, scores) in scores.chunks_mut(ROWS).enumerate() {
             level.run(Sift { sieve: self, bins: bins.get(chunk * ROWS..).unwrap_or_default(), stride, scores });
@@ -86,7 +90,7 @@ struct Sift<'a> {
     scores: &'a mut [f64],
 }
 
-/// So that no register of places lies on two lines of the cache.
+/// The position of each row of a chunk. It is aligned so that no SIMD load straddles two cache lines.
 #[repr(align(64))]
 struct Places([u8; ROWS]);
 
@@ -109,15 +113,18 @@ impl Kernel for Sift<'_> {
     }
 }
 
-/// The trees of a model, with bins between their own thresholds.
+/// A model's trees prepared for SIMD traversal, with bins whose edges are the model's own thresholds.
 pub(super) struct Sieves {
-    /// The features that decide something.
+    /// The features that splits use, with their bins.
     columns: Vec<(usize, FeatureBins)>,
     trees: Vec<Sieve>,
 }
 
 impl Sieves {
-    /// Of sound trees; `None` unless all are small and numeric, a byte tells a column's thresholds apart, and binning pays.
+    /// Converts validated trees.
+    ///
+    /// Returns `None` unless all trees are small and numeric, the bins of every column fit in a byte, and there are
+    /// enough splits for binning to pay off.
     pub(super) fn new(trees: &[Tree], schema: &Schema) -> Option<Self> {
         let mut edges = vec![Vec::new(); schema.features.len()];
         for tree in trees {
@@ -128,7 +135,7 @@ impl Sieves {
         }
         let used: Vec<usize> = (0..edges.len()).filter(|j| !edges[*j].is_empty()).collect();
         for edges in &mut edges {
-            // No value is above the largest f32 number.
+            // Values are clamped to `f32::MAX`, so a threshold at or above it needs no edge.
             edges.retain(|edge| *edge < f64::from(f32::MAX));
             edges.sort_unstable_by(f64::total_cmp);
             edges.dedup();
@@ -147,17 +154,17 @@ impl Sieves {
         Some(Self { columns: used.iter().map(|j| (*j, FeatureBins::between(edges[*j].clone()))).collect(), trees })
     }
 
-    /// Adds all trees, in their order, to the scores of some rows: `outputs` for each, row after row.
+    /// Adds all trees, in order, to the row-major `scores` of `rows`, which have `outputs` values per row.
     ///
     /// # Panics
-    /// If the shard does not follow the schema.
+    /// Panics if the shard does not match the schema.
     pub(super) fn add(&self, level: Level, shard: &EncodedShard, rows: Range<usize>, outputs: usize, scores: &mut [f64]) {
         let stride = rows.len().min(ROWS);
         let mut bins = vec![0; self.columns.len() * stride];
         for (first, scores) in rows.step_by(ROWS).zip(scores.chunks_mut(ROWS * outputs)) {
             for ((j, feature), bins) in self.columns.iter().zip(bins.chunks_mut(stride)) {
                 let bins = &mut bins[..scores.len() / outputs];
-                bin_rows(level, feature, &shard.columns[*j], first, bins).expect("encoded for this model");
+                bin_rows(level, feature, &shard.columns[*j], first, bins).expect("the shard was encoded for this model");
             }
             for output in 0..outputs {
                 let mut own: Vec<f64> = scores[output..].iter().step_by(outputs).copied().collect();

@@ -1,14 +1,16 @@
-//! Predictions as a library makes them that keeps scores as f32 numbers, XGBoost above all: every step is rounded to the nearest
-//! one. What rounds itself correctly in f64 and then to f32 is what f32 gives.
+//! Single-precision link functions, for imported models whose library (mainly XGBoost) computes in `f32`.
+//!
+//! Every operation is computed in `f64` and then rounded to the nearest `f32`. For correctly rounded operations, this
+//! equals the result of `f32` arithmetic.
 
 use crate::math;
 
 use super::objective::Link;
 
-/// Where XGBoost cuts the exponent of its logistic function, so that it stays a number.
+/// The value at which XGBoost clamps the exponent of its sigmoid, to avoid overflow.
 const MOST_EXPONENT: f64 = 88.699_996_948_242_19;
 
-/// [`Link::predict`] in f32 steps.
+/// Like [`LinkFunction::predict`], but rounds to `f32` after every operation.
 pub fn predict(link: Link, scores: &mut [f64], outputs: usize) {
     match link {
         Link::Logistic => scores.iter_mut().for_each(|x| *x = logistic(*x)),
@@ -29,7 +31,7 @@ fn logistic(x: f64) -> f64 {
     narrow(1.0 / narrow(narrow(math::exp(exponent)) + 1.0))
 }
 
-/// The sum is one of f64 numbers, rounded once.
+/// Applies the softmax function. The denominator is summed in `f64` and rounded once.
 fn softmax(scores: &mut [f64]) {
     let most = scores.iter().fold(f64::NEG_INFINITY, |a, &b| if b > a { b } else { a });
     scores.iter_mut().for_each(|x| *x = narrow(math::exp(narrow(*x - most))));

@@ -1,6 +1,7 @@
-//! Gradients and hessians of rows from their scores, and their rounding to 16 bits. Loops over lanes with the bits of
-//! every instruction set; gradients are kept as f32 pairs. Of many outputs each has its own scores and slopes, one
-//! output after the other.
+//! Gradient and Hessian computation for pointwise objectives, and their stochastic quantization to 16 bits.
+//!
+//! The SIMD loops give identical results on every instruction set. Gradients are stored as `f32` pairs. With several
+//! outputs, scores and gradients are in output-major order.
 
 use crate::kernels::level::Kernel;
 use crate::kernels::{LANES, Level, Vector, lane_sum};
@@ -9,43 +10,46 @@ use super::histogram::UNITS;
 use super::objective::{Classes, Objective, Row};
 use super::split::Scale;
 
-/// Gradient and hessian of a row, its weight within.
+/// The gradient and Hessian of one row, multiplied by its weight.
 pub type Slope = [f32; 2];
 
-/// What is known of rows beside their scores.
+/// The targets and weights of a set of rows.
 #[derive(Debug, Clone, Copy)]
 pub struct Known<'a> {
-    /// What is learnt.
+    /// The target values.
     pub target: &'a [f64],
-    /// Row weights; absent: all 1.
+    /// Sample weights. `None` means that all are 1.
     pub weight: Option<&'a [f64]>,
-    /// Multiplies the weights of rows, one a class.
+    /// The factor by which each class's sample weights are multiplied.
     pub class_weight: Option<&'a [f64]>,
 }
 
-/// What rows have in common.
+/// Statistics of the gradients of a set of rows, and their loss.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Summary {
-    /// Largest |gradient| and largest hessian of each output.
+    /// The maximum |gradient| and maximum Hessian of each output.
     pub most: Vec<[f32; 2]>,
-    /// Whether a gradient or hessian is not finite.
+    /// Whether any gradient or Hessian is not finite.
     pub overflow: bool,
-    /// Sum of squared gradients and sum of hessians of each output.
+    /// The sum of squared gradients and the sum of Hessians of each output.
     pub spread: Vec<[f64; 2]>,
-    /// Sum of weight · loss.
+    /// The weighted sum of losses.
     pub loss: f64,
 }
 
-/// Gradients and hessians of rows: the scores of an output stand `stride` after those of the one before it, its slopes
-/// follow the others' at once. With an empty `out` only the loss is of use.
+/// Writes each row's gradient and Hessian to `out`, and returns their summary.
+///
+/// The scores of consecutive outputs are `stride` apart, whereas `out` is contiguous. Pass an empty `out` to get only
+/// the summary.
 ///
 /// # Panics
-/// If the lengths differ, or the objective is a ranking: see [`super::queries::query_slopes`].
+/// Panics if the lengths differ or the objective is a ranking; use
+/// [`super::ranking_gradients::compute_ranking_gradients`] for those.
 pub fn slopes(level: Level, objective: Objective, scores: &[f64], stride: usize, known: Known<'_>, out: &mut [Slope]) -> Summary {
     let (rows, outputs) = (known.target.len(), objective.outputs());
-    assert!(outputs > 0 && scores.len() >= (outputs - 1) * stride + rows, "a score a row and output");
-    assert!(known.weight.is_none_or(|w| w.len() == rows), "a weight a row");
-    assert!(out.is_empty() || out.len() == rows * outputs, "a pair a row and output");
+    assert!(outputs > 0 && scores.len() >= (outputs - 1) * stride + rows, "expected one score per row and output");
+    assert!(known.weight.is_none_or(|w| w.len() == rows), "expected one weight per row");
+    assert!(out.is_empty() || out.len() == rows * outputs, "expected one gradient pair per row and output");
     level.run(Slopes { objective, scores, stride, known, out })
 }
 
@@ -71,14 +75,14 @@ impl Kernel for Slopes<'_> {
             Objective::Poisson(row) => self.rows(row),
             Objective::Tweedie(row) => self.rows(row),
             Objective::Gamma(row) => self.rows(row),
-            Objective::Lambdarank(_) | Objective::Map(_) => panic!("a ranking has losses of queries, not of rows"),
+            Objective::Lambdarank(_) | Objective::Map(_) => panic!("ranking objectives have no pointwise loss"),
             Objective::Multiclass(classes) => self.classes(classes),
             Objective::Shares(classes) => self.classes(classes),
         }
     }
 }
 
-/// Running extremes and sums, a lane each.
+/// The running maxima and sums of each SIMD lane.
 #[derive(Clone, Default)]
 struct Lanes {
     gradient: [f32; LANES],
@@ -90,12 +94,12 @@ struct Lanes {
 }
 
 impl Lanes {
-    /// Largest |gradient| and largest hessian.
+    /// Returns the maximum |gradient| and the maximum Hessian.
     fn most(&self) -> [f32; 2] {
         [self.gradient, self.hessian].map(|lanes| lanes.into_iter().fold(0.0, |a, b| if b > a { b } else { a }))
     }
 
-    /// Sums of squared gradients and of hessians.
+    /// Returns the sum of squared gradients and the sum of Hessians.
     fn spread(&self) -> [f64; 2] {
         [lane_sum(&self.squares), lane_sum(&self.curvature)]
     }
@@ -104,7 +108,7 @@ impl Lanes {
         self.overflow.into_iter().any(|o| o)
     }
 
-    /// Takes in slopes.
+    /// Updates the statistics with a block of gradients and Hessians.
     #[inline(always)]
     fn take(&mut self, gradient: &[f32; LANES], hessian: &[f32; LANES]) {
         for l in 0..LANES {
@@ -138,7 +142,7 @@ impl Slopes<'_> {
         }
         if !tail.is_empty() {
             let (at, n) = (blocks.len() * LANES, tail.len());
-            // Rows past the end weigh nothing.
+            // Pad the last block with rows of weight 0.
             let (mut score, mut target, mut weight) = ([0.0; LANES], [0.0; LANES], [0.0; LANES]);
             score[..n].copy_from_slice(tail);
             target[..n].copy_from_slice(&known.target[at..]);
@@ -148,7 +152,7 @@ impl Slopes<'_> {
             }
             by_class(factors, &target, &mut weight);
             let pairs = block(row, &score, &target, &weight, &mut lanes);
-            // Whoever wants the losses only gives no room for slopes.
+            // `out` is empty if the caller only needs the loss.
             if let Some(out) = out.get_mut(at..at + n) {
                 out.copy_from_slice(&pairs[..n]);
             }
@@ -157,7 +161,7 @@ impl Slopes<'_> {
         Summary { most, overflow: lanes.overflow(), spread, loss: lane_sum(&lanes.loss) }
     }
 
-    /// The same for objectives with a score for each class.
+    /// Runs an objective that has one score per class.
     #[inline(always)]
     fn classes<C: Classes>(self, classes: C) -> Summary {
         let (outputs, rows) = (self.objective.outputs(), self.known.target.len());
@@ -170,7 +174,7 @@ impl Slopes<'_> {
                 *own = padded(&self.scores[output * self.stride + at..][..n]);
             }
             let target = padded(&known.target[at..at + n]);
-            // Rows past the end weigh nothing.
+            // Padding rows get a weight of 0.
             let mut weight = padded(known.weight.map_or(&[1.0; LANES][..n], |w| &w[at..at + n]));
             if let Some(factors) = known.class_weight {
                 (0..n).for_each(|l| weight[l] *= factors.get(target[l] as usize).copied().unwrap_or(1.0));
@@ -195,7 +199,7 @@ impl Slopes<'_> {
     }
 }
 
-/// Up to `LANES` numbers, and zeros.
+/// Pads up to `LANES` values with zeros.
 #[inline(always)]
 fn padded(values: &[f64]) -> [f64; LANES] {
     let mut out = [0.0; LANES];
@@ -231,7 +235,7 @@ fn block<R: Row>(
     pairs(&gradient, &hessian)
 }
 
-/// Slopes by the score of a class.
+/// Computes the gradients and Hessians of a block with respect to the score of one class.
 #[inline(always)]
 fn class_block<C: Classes>(
     classes: C,
@@ -260,13 +264,15 @@ fn pairs(gradient: &[f32; LANES], hessian: &[f32; LANES]) -> [Slope; LANES] {
     out
 }
 
-/// Rounds gradients and hessians to units, up or down by chance, so that small ones are not lost under a large
-/// maximum: expectations are kept. The chance is a hash of `key` and the row.
+/// Quantizes gradients and Hessians into packed words, with stochastic rounding.
+///
+/// The rounding is unbiased, so small gradients are not lost when the maximum is large. The random bits are a hash of
+/// `key` and the row index.
 ///
 /// # Panics
-/// If the lengths differ.
+/// Panics if the lengths differ.
 pub fn round(level: Level, slopes: &[Slope], scale: Scale, key: u32, out: &mut [u64]) {
-    assert_eq!(slopes.len(), out.len(), "a word a row");
+    assert_eq!(slopes.len(), out.len(), "expected one output word per row");
     level.run(Round { slopes, scale, key, out });
 }
 
@@ -286,20 +292,20 @@ impl Kernel for Round<'_> {
         let (g, h) = (factor(self.scale.gradient), factor(self.scale.hessian));
         for (row, (out, slope)) in self.out.iter_mut().zip(self.slopes).enumerate() {
             let bits = mix(row as u32 ^ self.key);
-            // Odd multiples of 2⁻¹⁷ between −½ and ½, never at an end: whole units stay whole.
+            // The noise is an odd multiple of 2⁻¹⁷ strictly between −1/2 and 1/2, so integers are not changed.
             let chance = |bits: u32| f64::from((2 * bits + 1) as i32 - 65_536) * (1.0 / 131_072.0);
             let gradient = (f64::from(slope[0]) * g + chance(bits & 0xffff)) + NEAREST;
             let hessian = (f64::from(slope[1]) * h + chance(bits >> 16)) + NEAREST;
-            // The low half of the sum's bits is the whole number next to it.
+            // The low 32 bits of each sum now hold the nearest integer.
             *out = (gradient.to_bits() << 32).wrapping_add(hessian.to_bits() & 0xffff_ffff);
         }
     }
 }
 
-/// 1.5 · 2⁵²: a sum with it is rounded to whole numbers.
+/// 1.5 · 2⁵². Adding it rounds a number to the nearest integer.
 pub(super) const NEAREST: f64 = 6_755_399_441_055_744.0;
 
-/// A hash of 32 bits: C. Wellons' `lowbias32`.
+/// A 32-bit integer hash: C. Wellons' `lowbias32`.
 #[inline(always)]
 fn mix(mut x: u32) -> u32 {
     x ^= x >> 16;
@@ -315,7 +321,7 @@ mod tests {
     use crate::trees::histogram::unpack;
     use crate::trees::objective::Binary;
 
-    /// Where probabilities are right the squares of gradients are as large as hessians.
+    /// With calibrated probabilities, the squared gradients sum to about the same value as the Hessians.
     #[test]
     fn spread_is_of_all_rows() {
         let target: Vec<f64> = (0..1_003).map(|i| f64::from(i % 4 == 0)).collect();
@@ -343,7 +349,7 @@ mod tests {
             let mut out = vec![0; slopes.len()];
             round(level, &slopes, scale, 99, &mut out);
             let pairs: Vec<[i64; 2]> = out.iter().map(|&w| unpack(w)).collect();
-            // 7.3 and 0.37 are not f32: a unit more or less.
+            // 7.3 and 0.37 are not exact in `f32`, so allow an error of one unit.
             assert!(pairs.iter().all(|p| (p[1] - i64::from(UNITS)).abs() <= 1));
             assert!(pairs.iter().step_by(4).all(|p| (p[0] - i64::from(UNITS)).abs() <= 1));
             let mean = |k: usize| pairs.iter().skip(k).step_by(4).map(|p| p[0] as f64).sum::<f64>() / 10_000.0;

@@ -1,8 +1,8 @@
-//! The best split of a node from its histogram: sums are integers, gains f64 in a fixed order.
+//! Histogram-based split search. Sums are integers, and gains are computed in `f64` in a fixed order.
 //!
-//! With G and H the sums of gradients and hessians of a side, T(G) = sign(G) · max(|G| − l1, 0), a side is worth
-//! T(G)² / (H + l2) and a split gains left + right − parent (Chen and Guestrin, "XGBoost", KDD 2016, without the ½,
-//! as LightGBM has it). Rows of a bin are estimated by its share of the node's hessians, as LightGBM does.
+//! Let G and H be the gradient and Hessian sums of a node, and T(G) = sign(G) · max(|G| − l1, 0). The node's score is
+//! T(G)² / (H + l2), and the gain of a split is left + right − parent (Chen and Guestrin, "XGBoost", KDD 2016). As in
+//! LightGBM, the factor 1/2 is omitted, and a bin's row count is estimated from its share of the node's Hessian sum.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,54 +18,57 @@ use super::params::Regularization;
 use super::screen::Screen;
 use super::sums::{Cells, Sums};
 
-/// Bins with rows up to which they are looked at one after the other.
+/// A small node with at most this many occupied bins is searched with a scalar loop over those bins.
 const FEW: usize = 24;
-/// Gain of the best of some thousand thresholds by rounding alone, in squared units a row and hessian.
+/// The gain that quantization noise alone gives the best of a few thousand thresholds, in units of rows · (gradient
+/// unit)² / H.
 const NOISE: f64 = 8.0;
 
-/// What a unit of a rounded gradient and hessian stands for.
+/// The scale with which gradients and Hessians are quantized.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Scale {
-    /// Largest |gradient| of the training rows.
+    /// The maximum |gradient| of the training rows.
     pub gradient: f64,
-    /// Largest hessian.
+    /// The maximum Hessian.
     pub hessian: f64,
-    /// Σ gradient² / Σ hessian of the training rows; 0: not known.
+    /// Σ gradient² / Σ Hessian over the training rows, or 0 if unknown.
     pub dispersion: f64,
 }
 
 impl Scale {
-    /// Units of gradient and hessian.
+    /// Returns the gradient and Hessian values that one quantized unit represents.
     pub fn units(self) -> [f64; 2] {
         [self.gradient / f64::from(UNITS), self.hessian / f64::from(UNITS)]
     }
 }
 
-/// A split that a node may take.
+/// A candidate split of a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Candidate {
-    /// What it gains.
+    /// The split gain.
     pub gain: f64,
-    /// The feature that decides.
+    /// The bin column to split on.
     pub feature: u32,
-    /// How.
+    /// The bins that go left.
     pub rule: Rule,
-    /// Sums of the left side, in units.
+    /// The quantized sums of the left child.
     pub left: Pair,
-    /// Sums of the right side.
+    /// The quantized sums of the right child.
     pub right: Pair,
-    /// Added to `l2` where the children are leaves.
+    /// The extra L2 penalty for children that become leaves.
     pub more_l2: f64,
-    /// The least of equal ones is taken.
+    /// The tie-breaker key. Among equal gains, the lowest key wins.
     pub lot: u64,
-    /// 0: of the features that the node drew; else the number of its turn among the others, which are looked at where none
-    /// of those can part the rows.
+    /// 0 if the node sampled this feature. Otherwise, the feature's position in the fallback order, which is used if no
+    /// sampled feature can split the node.
     pub turn: u32,
 }
 
 impl Candidate {
-    /// Whether it is taken before another split of the same node: its turn is earlier, or in the same one it gains more, or as
-    /// much with a lower lot, or with the same lot by an earlier feature.
+    /// Returns whether this split is preferred over another split of the same node.
+    ///
+    /// The criteria are, in order: earlier fallback position, higher gain, lower tie-breaker key, and lower feature
+    /// index.
     pub fn beats(&self, other: &Self) -> bool {
         let place = |c: &Self| (c.lot, c.feature);
         let gains = self.gain > other.gain || (self.gain == other.gain && place(self) < place(other));
@@ -73,32 +76,34 @@ impl Candidate {
     }
 }
 
-/// A node as the search sees it.
+/// The histogram and totals of the node to search.
 #[derive(Debug, Clone, Copy)]
 pub struct Node<'a> {
-    /// Sums of every cell of some features side by side.
+    /// The histogram of a range of features.
     pub sums: &'a Sums,
-    /// The first of these features.
+    /// The first feature of that range.
     pub first: usize,
-    /// Of all features.
+    /// The totals of the node.
     pub whole: Whole,
 }
 
-/// What is known of a node without its cells.
+/// The properties of a node other than its histogram.
 #[derive(Debug, Clone, Copy)]
 pub struct Whole {
-    /// Rows.
+    /// The number of rows.
     pub rows: u64,
-    /// Sums of all rows.
+    /// The gradient and Hessian sums of all rows.
     pub total: Pair,
-    /// Units.
+    /// The quantization scale.
     pub scale: Scale,
-    /// Least and largest value that its leaves may have.
+    /// The lower and upper bound on its leaf values, from monotone constraints.
     pub bounds: [f64; 2],
 }
 
-/// The best split of a node over some features, of equal ones that of the least lot; `None` where nothing gains enough.
-/// `drawn` gives the bits by which a feature's only threshold is drawn.
+/// Returns the best split of a node among `features`, or `None` if none has enough gain.
+///
+/// Ties go to the lowest `tie_breaker`. If `drawn` returns random bits for a feature, only the random split that they
+/// select is tried.
 pub fn best(
     level: Level,
     rules: &Regularization,
@@ -151,6 +156,7 @@ pub fn best(
             screen = if pays { sides.screen(gain) } else { None };
         }
     }
+    // Center the threshold if it is followed by empty bins.
     if let Some(Candidate { feature, rule: Rule::Below { bin, .. }, .. }) = &mut best
         && let FeatureBins::Numeric { edges, places } = &bins.features[*feature as usize]
         && drawn(*feature).is_none()
@@ -160,8 +166,10 @@ pub fn best(
     best
 }
 
-/// Of the thresholds that part a node's rows as the one after this bin does: the one next to the middle between the rows on
-/// its sides, the lower one of two; behind all rows the last.
+/// Centers a threshold in the gap of empty bins after `bin`, which does not change how the node's rows are partitioned.
+///
+/// Returns the edge nearest to the midpoint between the occupied bins on both sides, the lower one on a tie. If no
+/// later bin is occupied, returns the last bin.
 fn middle(cells: Cells<'_>, edges: &[f64], places: &[f64], bin: usize) -> usize {
     if cells.at(bin) == [0; 2] {
         return bin;
@@ -170,7 +178,8 @@ fn middle(cells: Cells<'_>, edges: &[f64], places: &[f64], bin: usize) -> usize 
     next_to_middle(edges, places, [bin, next.unwrap_or(places.len())])
 }
 
-/// The same from the bins with rows on both sides; the second is past the end where there is none.
+/// Like `center_in_gap`, given the occupied bins on both sides. `next` is `centers.len()` if there is none on the
+/// right.
 pub fn next_to_middle(edges: &[f64], places: &[f64], [bin, next]: [usize; 2]) -> usize {
     if next == places.len() {
         return next - 1;
@@ -180,35 +189,35 @@ pub fn next_to_middle(edges: &[f64], places: &[f64], [bin, next]: [usize; 2]) ->
     (bin + 1..next).fold(bin, |best, bin| if off(bin) < off(best) { bin } else { best })
 }
 
-/// A split of one feature.
+/// The best split of one feature.
 #[derive(Debug, Clone, Copy)]
 pub struct Found {
-    /// What it gains.
+    /// The split gain.
     pub gain: f64,
-    /// How.
+    /// The bins that go left.
     pub rule: Rule,
-    /// Sums of the left side.
+    /// The quantized sums of the left child.
     pub left: Pair,
-    /// Added to `l2` where the children are leaves.
+    /// The extra L2 penalty for children that become leaves.
     pub more_l2: f64,
 }
 
-/// What sides of a node are worth.
+/// Computes leaf values and split gains for one node, and enforces the split constraints.
 #[derive(Debug, Clone, Copy)]
 pub struct Sides {
-    /// Sums of the node.
+    /// The quantized sums of the node.
     pub total: Pair,
-    /// Rows of the node.
+    /// The number of rows in the node.
     pub rows: u64,
-    /// Units of gradient and hessian.
+    /// The gradient and Hessian values of one quantized unit.
     pub units: [f64; 2],
-    /// [`Scale::dispersion`].
+    /// See [`GradientScale::dispersion`].
     pub dispersion: f64,
-    /// Least hessians of a side, in units: weight and rows.
+    /// The minimum quantized Hessian sum of a child, derived from `min_child_weight` and `min_samples_leaf`.
     pub least: f64,
-    /// The node's own worth.
+    /// The score of the unsplit node.
     pub parent: f64,
-    /// What a split must gain more than.
+    /// The gain that a split must exceed.
     pub(super) floor: f64,
     l1: f64,
     l2: f64,
@@ -216,15 +225,15 @@ pub struct Sides {
 }
 
 impl Sides {
-    /// The same with more added to hessians; the node's own worth stays.
+    /// Returns an evaluator with a larger L2 penalty for the children. The parent's score is unchanged.
     pub fn with_more_l2(&self, more: f64) -> Self {
         Self { l2: self.l2 + more, ..*self }
     }
 
-    /// Of a node.
+    /// Creates an evaluator for a node.
     pub fn new(rules: &Regularization, node: &Whole) -> Self {
         let units = node.scale.units();
-        // A side of r rows is estimated by hessians ≥ (r − ½) / rows of the node's.
+        // A child is estimated to have at least r rows if its share of the Hessian sum is at least (r − 1/2) / rows.
         let rows = (f64::from(rules.min_samples_leaf) - 0.5) / node.rows.max(1) as f64 * node.total[1] as f64;
         let weight = rules.min_child_weight / units[1];
         let least = if rows > weight { rows } else { weight };
@@ -242,16 +251,17 @@ impl Sides {
             bounds: node.bounds,
         };
         out.parent = out.worth(out.total);
-        // A rounded sum of n gradients has a variance of up to n / 4 units: what that can gain is no gain.
+        // Quantization adds a variance of up to n / 4 squared units to a sum of n gradients. Ignore gains that this
+        // noise could explain.
         let noise = NOISE * units[0] * units[0] * node.rows as f64 / (node.total[1] as f64 * units[1]);
         out.floor = if noise > rules.min_split_gain { noise } else { rules.min_split_gain };
         out
     }
 
-    /// What turns away features that cannot gain so much.
+    /// Returns a prefilter that rejects features that cannot reach `gain`.
     fn screen(&self, gain: f64) -> Option<Screen> {
         let [g, h] = self.units;
-        // Within bounds a node may be worth less than nothing, and the sum would lose digits.
+        // With leaf bounds, the parent's score can be negative, and adding it to the gain would lose precision.
         Screen::new(self.total, self.least, self.l2 / h, (gain + self.parent) / g * (h / g)).filter(|_| self.parent >= 0.0)
     }
 
@@ -259,12 +269,12 @@ impl Sides {
         self.bounds[0] > f64::NEG_INFINITY || self.bounds[1] < f64::INFINITY
     }
 
-    /// What a leaf of these sums adds, without the learning rate.
+    /// Returns the value of a leaf with these sums, before the learning rate is applied.
     pub fn value(&self, sums: Pair) -> f64 {
         leaf_value(sums[0] as f64 * self.units[0], sums[1] as f64 * self.units[1], self.l1, self.l2, self.bounds)
     }
 
-    /// What a side of these sums is worth.
+    /// Returns the score of a child with these sums.
     pub fn worth(&self, sums: Pair) -> f64 {
         let (g, h) = (sums[0] as f64 * self.units[0], sums[1] as f64 * self.units[1] + self.l2);
         let g = soft(g, self.l1);
@@ -275,17 +285,18 @@ impl Sides {
         g * g / h
     }
 
-    /// Whether a side has enough rows and weight.
+    /// Returns whether a child has enough rows and weight.
     pub fn is_large_enough(&self, sums: Pair) -> bool {
         sums[1] as f64 >= self.least
     }
 
-    /// About how many rows have these sums, a whole number.
+    /// Estimates the number of rows with these sums, rounded to an integer.
     pub fn rows_of(&self, sums: Pair) -> f64 {
         (self.rows as f64 * (sums[1] as f64 / self.total[1] as f64) + 0.5) as u64 as f64
     }
 
-    /// What splitting these sums off gains; `None` if a side is too small or the order is wrong.
+    /// Returns the gain of a split with these left sums, or `None` if a child is too small or the monotone constraint
+    /// is violated.
     pub fn gain(&self, left: Pair, monotone: i8) -> Option<f64> {
         let right = [self.total[0] - left[0], self.total[1] - left[1]];
         if !self.is_large_enough(left) || !self.is_large_enough(right) {
@@ -301,7 +312,7 @@ impl Sides {
     }
 }
 
-/// sign(g) · max(|g| − l1, 0).
+/// Applies soft thresholding: sign(g) · max(|g| − l1, 0).
 #[inline(always)]
 fn soft(g: f64, l1: f64) -> f64 {
     let rest = g.abs() - l1;
@@ -309,29 +320,32 @@ fn soft(g: f64, l1: f64) -> f64 {
     if g < 0.0 { -rest } else { rest }
 }
 
-/// −T(G) / (H + l2) within bounds; 0 without hessians.
+/// Returns the optimal leaf value −T(G) / (H + l2), clamped to `bounds`. The unclamped value is 0 if H + l2 is not
+/// positive.
 pub fn leaf_value(g: f64, h: f64, l1: f64, l2: f64, bounds: [f64; 2]) -> f64 {
     let h = h + l2;
     let free = if h > 0.0 { -soft(g, l1) / h } else { 0.0 };
     let value = if free < bounds[0] { bounds[0] } else { free };
     let value = if value > bounds[1] { bounds[1] } else { value };
-    // No negative zero.
+    // Adding 0 turns −0 into +0.
     value + 0.0
 }
 
-/// The best threshold of a feature: missing values to the right and, where there are some, to the left. `places` says where
-/// the rows of each bin lie. `only`: one threshold drawn by these random bits.
+/// Returns the best threshold of a numeric feature, trying missing values on the right and, if there are any, on the
+/// left.
+///
+/// `centers` holds the bin centers. If `random_bits` is set, only the random threshold that it selects is tried.
 fn numeric(level: Level, sides: &Sides, cells: Cells<'_>, places: &[f64], monotone: i8, only: Option<u64>) -> Option<Found> {
     let count = places.len();
     let missing = cells.at(count);
     let has_missing = missing != [0; 2];
-    // The last bin on the left is a split only if missing values go right.
+    // Putting all value bins on the left is only a split if missing values go right.
     let last = if has_missing { count } else { count - 1 };
     if last == 0 {
         return None;
     }
     let prefix = level.run(Prefixes { cells, count: last });
-    // Whether missing values go left: where a threshold is drawn, so is this.
+    // With a random threshold, the direction of missing values is random too.
     let mut drawn_side = None;
     let range = match only {
         Some(bits) => {
@@ -357,7 +371,7 @@ fn numeric(level: Level, sides: &Sides, cells: Cells<'_>, places: &[f64], monoto
         let Some((bin, gain)) = view.best(level, cells, monotone) else { continue };
         if best.is_none_or(|b| gain > b.gain) {
             let left = before(cells, bin + 1, more);
-            // Values that are missing only at prediction go with most of the weight.
+            // If the node has no missing values, the default direction is the heavier child.
             let missing_left = if has_missing { with_missing } else { 2 * left[1] >= sides.total[1] };
             best = Some(Found { gain, rule: Rule::Below { bin: bin as u8, missing_left }, left, more_l2: 0.0 });
         }
@@ -365,7 +379,7 @@ fn numeric(level: Level, sides: &Sides, cells: Cells<'_>, places: &[f64], monoto
     best
 }
 
-/// What [`numeric`] finds, from the bins that have rows, ascending, with their sums.
+/// Like [`search_numeric`], but takes only the occupied bins and their sums, in ascending order.
 pub(super) fn numeric_of_few(
     sides: &Sides,
     met: &[(u8, Pair)],
@@ -414,13 +428,14 @@ pub(super) fn numeric_of_few(
     best
 }
 
-/// Sums of the bins before one, and of more rows.
+/// Returns the sums of the bins before `bin`, plus `extra`.
 fn before(cells: Cells<'_>, bin: usize, more: Pair) -> Pair {
     let own = cells.before(bin);
     [own[0] + more[0], own[1] + more[1]]
 }
 
-/// Sums of the bins up to each, as numbers. Whole ones below 2⁵³ are exact, and so are their sums and differences.
+/// The inclusive prefix sums of a feature's bins, as `f64`. Integers below 2⁵³ are exact, and so are their sums and
+/// differences.
 struct Prefix {
     gradient: [f64; CELLS],
     hessian: [f64; CELLS],
@@ -428,7 +443,7 @@ struct Prefix {
 
 struct Prefixes<'a> {
     cells: Cells<'a>,
-    /// Bins of use.
+    /// The number of bins to sum.
     count: usize,
 }
 
@@ -463,8 +478,10 @@ impl Kernel for Prefixes<'_> {
     }
 }
 
-/// The bin whose threshold is next to a number that is drawn evenly between the first and the last bin with rows, both of
-/// which it parts (P. Geurts, D. Ernst and L. Wehenkel, "Extremely randomized trees", 2006).
+/// Picks a random threshold bin between the first and last occupied bins, so that it separates them.
+///
+/// It samples a value uniformly between their centers, and returns the last bin whose center does not exceed it (P.
+/// Geurts, D. Ernst and L. Wehenkel, "Extremely randomized trees", 2006).
 pub fn drawn(places: &[f64], [first, last]: [usize; 2], bits: u64) -> usize {
     let (low, high) = (places[first], places[last]);
     let at = low + (bits >> 11) as f64 / (1u64 << 53) as f64 * (high - low);
@@ -472,13 +489,14 @@ pub fn drawn(places: &[f64], [first, last]: [usize; 2], bits: u64) -> usize {
     first + below.max(1) - 1
 }
 
-/// Whether missing values go left of a drawn threshold: a lot that [`drawn`] does not use. To the right where the numbers
-/// are all in one bin.
+/// Returns whether missing values go left of a random threshold, using a bit that [`random_threshold_bin`] ignores.
+/// They go right if all other values are in one bin.
 pub fn missing_side(are_apart: bool, bits: u64) -> bool {
     are_apart && bits & 1 == 1
 }
 
-/// Thresholds of a range at once, `more` always on the left: the same numbers as [`Sides::gain`] without constraints.
+/// A vectorized scan over a range of thresholds, with `extra_left` always in the left child. Its gains are identical to
+/// those of [`SplitEvaluator::gain`] without constraints.
 struct Scan<'a> {
     sides: &'a Sides,
     prefix: &'a Prefix,
@@ -487,7 +505,7 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// The best threshold and what it gains, the first of equal ones.
+    /// Returns the best threshold and its gain, preferring the first on a tie.
     fn best(self, level: Level, cells: Cells<'_>, monotone: i8) -> Option<(usize, f64)> {
         let sides = self.sides;
         if monotone == 0 && !sides.is_bounded() && sides.l1 == 0.0 {
@@ -506,7 +524,7 @@ impl Scan<'_> {
     }
 }
 
-/// Thresholds side by side.
+/// The number of thresholds evaluated at a time.
 const LANES: usize = 8;
 
 impl Kernel for Scan<'_> {

@@ -1,39 +1,39 @@
-//! Sums of the cells of a node: a word a cell where no half of it can overflow, pairs of i64 where more rows stand.
+//! The merged histogram of a node, in the form used for split search and histogram subtraction.
 //!
-//! A word is (gradient << 32) + hessian: words are added, subtracted and summed up along bins as they are. Which form sums
-//! have is a function of the number of rows alone.
+//! A cell is one packed word, (gradient << 32) + Hessian, if neither half can overflow, and a pair of `i64` otherwise.
+//! Packed words are added and subtracted without unpacking. The representation depends only on the number of rows.
 
 use super::CELLS;
 use super::few::{self, Few};
 use super::histogram::{FLUSH, Pair, pack_sums, unpack};
 
-/// Sums of some features side by side, `CELLS` each.
+/// The histogram of a range of features, with `CELLS` cells per feature.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Sums {
-    /// Of at most [`FLUSH`] rows.
+    /// Packed cells, for at most [`MAX_PACKED_ROWS`] rows.
     Packed(Vec<u64>),
-    /// Of any number of rows.
+    /// Cells of two `i64` values, for any number of rows.
     Wide(Vec<Pair>),
-    /// The rows themselves, where they are few.
+    /// The rows themselves, for a small node.
     Few(Few),
 }
 
 /// The cells of one feature.
 #[derive(Debug, Clone, Copy)]
 pub enum Cells<'a> {
-    /// A word each.
+    /// One packed word per bin.
     Packed(&'a [u64; CELLS]),
-    /// A pair each.
+    /// Two `i64` values per bin.
     Wide(&'a [Pair; CELLS]),
 }
 
 impl Sums {
-    /// Of pairs, in the form for so many rows.
+    /// Creates a histogram from unpacked cells, in the representation for `rows` rows.
     pub fn of_pairs(pairs: Vec<Pair>, rows: u64) -> Self {
         Sums::Wide(pairs).of_rows(rows)
     }
 
-    /// In the form for so many rows.
+    /// Packs the cells if `rows` is small enough.
     fn of_rows(self, rows: u64) -> Self {
         match self {
             Sums::Wide(pairs) if rows <= FLUSH as u64 => Sums::Packed(pairs.into_iter().map(pack_sums).collect()),
@@ -41,7 +41,7 @@ impl Sums {
         }
     }
 
-    /// Number of cells, or of words that rows take.
+    /// Returns the number of cells, or the number of words for a node stored as rows.
     pub fn len(&self) -> usize {
         match self {
             Sums::Few(few) => few.words().len(),
@@ -50,12 +50,12 @@ impl Sums {
         }
     }
 
-    /// Whether there are no cells.
+    /// Returns whether there are no cells.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Gives the cells of features.
+    /// Returns a reader for the cells of individual features.
     pub fn reader(&self) -> Reader<'_> {
         match self {
             Sums::Packed(words) => Reader::Packed(words),
@@ -64,7 +64,7 @@ impl Sums {
         }
     }
 
-    /// The sum of all rows; 0 without features.
+    /// Returns the sums of all rows, or 0 if there are no features.
     pub fn total(&self) -> Pair {
         match self {
             Sums::Few(few) => few.total(),
@@ -73,7 +73,7 @@ impl Sums {
         }
     }
 
-    /// These sums without those of some of their rows, so that so many rows are left.
+    /// Subtracts the histogram of a subset of the rows. `rows` is the number of rows that remain.
     #[must_use]
     pub fn without(mut self, part: &Self, rows: u64) -> Self {
         match (&mut self, part) {
@@ -86,38 +86,38 @@ impl Sums {
             (Sums::Wide(all), Sums::Wide(part)) => all.iter_mut().zip(part).for_each(|(all, part)| subtract(all, *part)),
             (Sums::Packed(all), Sums::Few(part)) => part.each_cell(|cell, pair| all[cell] = all[cell].wrapping_sub(pair)),
             (Sums::Wide(all), Sums::Few(part)) => part.each_cell(|cell, pair| subtract(&mut all[cell], unpack(pair))),
-            (Sums::Packed(_), Sums::Wide(_)) | (Sums::Few(_), _) => panic!("more rows in a part than in all"),
+            (Sums::Packed(_), Sums::Wide(_)) | (Sums::Few(_), _) => panic!("cannot subtract a histogram with more rows than its parent"),
         }
         self.of_rows(rows)
     }
 }
 
-/// Gives the cells of features, counted from the first one of the sums.
+/// Reads the cells of individual features, indexed from the start of the histogram's range.
 pub enum Reader<'a> {
-    /// Of [`Sums::Packed`].
+    /// Reads [`NodeSums::Packed`].
     Packed(&'a [u64]),
-    /// Of [`Sums::Wide`].
+    /// Reads [`NodeSums::Wide`].
     Wide(&'a [Pair]),
-    /// Of [`Sums::Few`].
+    /// Reads [`NodeSums::Rows`].
     Few(few::Reader<'a>),
 }
 
 impl Reader<'_> {
-    /// The cells of a feature.
+    /// Returns the cells of a feature.
     ///
     /// # Panics
-    /// If there is no such feature.
+    /// Panics if the feature is out of bounds.
     #[inline]
     pub fn feature(&mut self, at: usize) -> Cells<'_> {
         let range = at * CELLS..(at + 1) * CELLS;
         match self {
-            Reader::Packed(words) => Cells::Packed(words[range].try_into().expect("cells of a feature")),
-            Reader::Wide(pairs) => Cells::Wide(pairs[range].try_into().expect("cells of a feature")),
+            Reader::Packed(words) => Cells::Packed(words[range].try_into().expect("a feature has `CELLS` cells")),
+            Reader::Wide(pairs) => Cells::Wide(pairs[range].try_into().expect("a feature has `CELLS` cells")),
             Reader::Few(rows) => rows.feature(at),
         }
     }
 
-    /// The cells of a feature that have rows, ascending, in place of what is there.
+    /// Replaces `out` with the occupied bins of a feature and their sums, in ascending order.
     pub fn met(&mut self, at: usize, out: &mut Vec<(u8, Pair)>) {
         if let Reader::Few(rows) = self {
             return rows.met(at, out);
@@ -133,7 +133,7 @@ fn subtract(all: &mut Pair, part: Pair) {
 }
 
 impl Cells<'_> {
-    /// A cell.
+    /// Returns the sums of one bin.
     pub fn at(&self, bin: usize) -> Pair {
         match self {
             Cells::Packed(words) => unpack(words[bin]),
@@ -141,7 +141,7 @@ impl Cells<'_> {
         }
     }
 
-    /// All of them as pairs.
+    /// Returns all cells, unpacked.
     pub fn pairs(&self) -> [Pair; CELLS] {
         match self {
             Cells::Packed(words) => words.map(unpack),
@@ -154,10 +154,10 @@ impl Cells<'_> {
         self.before(CELLS)
     }
 
-    /// The sum of the cells before one.
+    /// Returns the sum of the cells before `bin`.
     ///
     /// # Panics
-    /// If there are not as many.
+    /// Panics if `bin` exceeds the number of cells.
     pub fn before(&self, bin: usize) -> Pair {
         match self {
             Cells::Packed(words) => unpack(words[..bin].iter().fold(0, |sum, &word| sum.wrapping_add(word))),

@@ -1,4 +1,7 @@
-//! The first look: counts, weights, what the objective begins with, categories that are too many for bins.
+//! Dataset statistics for tree learners, computed in the first pass over the data.
+//!
+//! They provide the counts of invalid values for validation, the weights and sums for the base score, and the category
+//! frequencies for binning.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,10 +15,10 @@ use super::exact::ExactSum;
 use super::objective::{Link, Objective, Targets};
 use super::queries::NO_QUERY;
 
-/// The share that a class counts with at least where predictions begin, as in LightGBM.
+/// The minimum class frequency used for the base score, as in LightGBM.
 const LEAST_SHARE: f64 = 1e-15;
 
-/// What rows of a dataset hold.
+/// Mergeable statistics of the training and validation rows.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Survey {
     /// Training rows.
@@ -26,37 +29,38 @@ pub struct Survey {
     pub bad_weights: u64,
     /// Training rows without a finite offset.
     pub bad_offsets: u64,
-    /// Training rows whose target the objective does not take.
+    /// Training rows whose target is outside the objective's domain.
     pub odd_targets: u64,
-    /// Weights of the training rows of each class; without classes of those with a target up to and above ½, of a ranking
-    /// those of its training queries and 0.
+    /// The training weight of each class. For regression, the two entries are for targets up to 1/2 and above it. For
+    /// ranking, they are the weight of the training queries and 0.
     pub weights: Vec<ExactSum>,
     /// Weight of the training rows.
     pub weight: ExactSum,
     /// Σ weight · target.
     pub target: ExactSum,
-    /// Σ weight · what an offset multiplies the mean by, or takes from the target.
+    /// The weighted sum of the offsets, or of their exponentials for the log link.
     pub exposure: ExactSum,
     /// Weight of the validation rows, or queries.
     pub validation: ExactSum,
     /// Validation rows.
     pub validation_rows: u64,
-    /// Rows of each slot of a feature; empty for numbers. A sparse feature has one count, that of its entries.
+    /// The row count of each category of each feature. It is empty for a numeric feature, and a single entry count for
+    /// a sparse one.
     pub slots: Vec<Vec<u64>>,
 }
 
 impl Survey {
-    /// Looks at a shard.
+    /// Computes the statistics of a shard.
     ///
     /// # Errors
-    /// The shard does not follow the schema.
+    /// Returns an error if the shard does not match the schema or objective.
     pub fn of(schema: &Schema, objective: Objective, shard: &EncodedShard) -> Result<Self, LearnError> {
         check_shape(schema, shard)?;
         let Some(target) = &shard.target else {
             return Err(LearnError::Data("there is no target: name the column in `columns.target`".into()));
         };
         if objective.outputs() > 1 && shard.offset.is_some() {
-            let message = "an offset moves the scores of all classes alike: leave out `columns.offset`";
+            let message = "offsets are not supported for multiclass targets: leave out `columns.offset`";
             return Err(LearnError::Data(message.into()));
         }
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
@@ -94,8 +98,8 @@ impl Survey {
         Ok(out)
     }
 
-    /// Weights of queries in place of those of rows. What is wrong with validation rows is said as well: a whole query
-    /// could not be measured.
+    /// Replaces the row weights with query weights. Invalid validation rows are an error here, because their whole
+    /// query could not be evaluated.
     fn weigh_queries(&mut self, objective: Objective, shard: &EncodedShard, target: &[f64]) -> Result<(), LearnError> {
         let Some(query) = shard.query.as_ref().filter(|query| query.len() == shard.rows) else {
             return Err(LearnError::Data(NO_QUERY.into()));
@@ -106,7 +110,7 @@ impl Survey {
         let bad = validation.clone().filter(bad).count();
         if bad > 0 {
             let message =
-                format!("{bad} validation rows of shard {} have a target or weight that cannot be ranked by", shard.index);
+                format!("{bad} validation rows of shard {} have a target or weight that is invalid for ranking", shard.index);
             return Err(LearnError::Data(format!("{message}: correct them in `prepare`")));
         }
         let of = |rows| runs(query, rows).map(|rows| query::weight(shard.weight.as_ref().map(|w| &w[rows]))).sum();
@@ -115,12 +119,12 @@ impl Survey {
         Ok(())
     }
 
-    /// Whether both are of one schema.
+    /// Returns whether both have the same numbers of classes and categories.
     pub fn is_like(&self, other: &Self) -> bool {
         self.weights.len() == other.weights.len() && self.slots.iter().map(Vec::len).eq(other.slots.iter().map(Vec::len))
     }
 
-    /// Takes in another one.
+    /// Adds the statistics of other shards.
     pub fn merge(&mut self, other: Self) {
         self.rows += other.rows;
         self.bad_targets += other.bad_targets;
@@ -138,21 +142,21 @@ impl Survey {
         }
     }
 
-    /// Everything that cannot be learnt from.
+    /// Checks that the data is valid for training.
     ///
     /// # Errors
-    /// What is wrong with the data, and what to do.
+    /// Returns an error that describes the first problem found and how to fix it.
     pub fn check(&self, schema: &Schema, objective: Objective) -> Result<(), LearnError> {
         let data = |message: String| Err(LearnError::Data(message));
         let of = self.rows;
         let odd = match objective.targets() {
             Targets::Any | Targets::Classes => {
-                ("rows have a target other than 0 and 1", "use a regression, or say `columns.positive`")
+                ("rows have a target other than 0 and 1", "use regression, or set `columns.positive`")
             }
-            Targets::NotNegative => ("rows have a target below 0", "use another objective"),
-            Targets::Positive => ("rows have a target that is not above 0", "use another objective"),
+            Targets::NotNegative => ("rows have a negative target", "use another objective"),
+            Targets::Positive => ("rows have a target that is not positive", "use another objective"),
             Targets::Labels(1) => ("rows have a target other than 0 and 1", "use `lambdarank` for graded labels"),
-            Targets::Labels(_) => ("rows have a target that is no whole number from 0 to 31", "make it one in `prepare`"),
+            Targets::Labels(_) => ("rows have a target that is not an integer from 0 to 31", "convert the labels in `prepare`"),
             Targets::Below(_) => ("rows have a target that is none of the classes", "filter them in `prepare`"),
         };
         let counts = [
@@ -172,19 +176,19 @@ impl Survey {
             return data(format!("the weights of all {of} training rows are 0"));
         }
         if !weights.iter().sum::<f64>().is_finite() || !self.target.value().is_finite() || !self.exposure.value().is_finite() {
-            return data("targets, weights or offsets overflow when they are summed: scale them down".into());
+            return data("the sum of the targets, weights or offsets overflows: scale them down".into());
         }
         let met: Vec<usize> = (0..weights.len()).filter(|&class| weights[class] > 0.0).collect();
         let all = match objective.targets() {
             Targets::Classes => Some("both classes"),
-            Targets::Below(_) => Some("two classes at least"),
+            Targets::Below(_) => Some("at least two classes"),
             Targets::Any | Targets::NotNegative | Targets::Positive | Targets::Labels(_) => None,
         };
         let (&[only], Some(all)) = (met.as_slice(), all) else {
             return self.check_mean(objective);
         };
         let only = schema.classes.get(only).map_or_else(|| only.to_string(), Clone::clone);
-        data(format!("all {of} training rows of positive weight have the target `{only}`: a classifier needs {all}"))
+        data(format!("all {of} training rows with a positive weight have the target `{only}`: a classifier needs {all}"))
     }
 
     fn check_mean(&self, objective: Objective) -> Result<(), LearnError> {
@@ -194,19 +198,19 @@ impl Survey {
         Ok(())
     }
 
-    /// Weights of the training rows of each class.
+    /// Returns the training weight of each class.
     pub fn class_weights(&self) -> Vec<f64> {
         self.weights.iter().map(ExactSum::value).collect()
     }
 
-    /// The same multiplied by the factors of the classes.
+    /// Returns the training weight of each class, multiplied by the class weights `factors`.
     pub fn weighted(&self, factors: Option<&[f64]>) -> Vec<f64> {
         let mut out = self.class_weights();
         out.iter_mut().zip(factors.unwrap_or_default()).for_each(|(w, f)| *w *= f);
         out
     }
 
-    /// The scores that predictions begin with: the link of the mean, or of each class's share.
+    /// Returns the base scores: the link function of the mean target, or of each class's frequency.
     pub fn base(&self, objective: Objective, factors: Option<&[f64]>) -> Vec<f64> {
         if objective.ranking().is_some() {
             return vec![0.0];
@@ -223,13 +227,13 @@ impl Survey {
             Link::Logistic => vec![math::ln(weights[1] / weights[0])],
             Link::Softmax => shares().map(|share| math::ln(if share > LEAST_SHARE { share } else { LEAST_SHARE })).collect(),
             Link::Shares => shares().collect(),
-            // Nothing that is trained here has them.
+            // Only imported models use these.
             Link::Square | Link::LogOnePlus | Link::Step => vec![0.0],
         }
     }
 }
 
-/// Whether a validation row can be measured.
+/// Returns whether a validation row has a valid target and weight.
 pub fn is_usable(target: f64, weight: f64) -> bool {
     target.is_finite() && weight.is_finite() && weight >= 0.0
 }
@@ -245,10 +249,10 @@ fn takes(targets: Targets, y: f64) -> bool {
     }
 }
 
-/// Whether a shard has the columns of a schema, of one length.
+/// Checks that a shard has the schema's columns, all of the same length.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Returns an error that describes the mismatch.
 pub(crate) fn check_shape(schema: &Schema, shard: &EncodedShard) -> Result<(), LearnError> {
     let index = shard.index;
     if shard.columns.len() != schema.features.len() {
@@ -256,7 +260,7 @@ pub(crate) fn check_shape(schema: &Schema, shard: &EncodedShard) -> Result<(), L
         return Err(LearnError::Data(format!("shard {index} has {have} feature columns, the schema has {want}")));
     }
     if shard.rows > MOST_ROWS {
-        return Err(LearnError::Data(format!("shard {index} has {} rows: trees take shards of at most {MOST_ROWS}", shard.rows)));
+        return Err(LearnError::Data(format!("shard {index} has {} rows, but tree learners support at most {MOST_ROWS} rows per shard", shard.rows)));
     }
     for (what, values) in [("target", &shard.target), ("weight", &shard.weight), ("offset", &shard.offset)] {
         if let Some(values) = values.as_ref().filter(|v| v.len() != shard.rows) {
@@ -273,8 +277,8 @@ pub(crate) fn check_shape(schema: &Schema, shard: &EncodedShard) -> Result<(), L
             {
                 continue;
             }
-            (Column::Bytes { .. }, _) => "text cannot be learnt from; encode it (one_hot, hash) or drop it",
-            _ => "its encoding does not fit the schema",
+            (Column::Bytes { .. }, _) => "a string column cannot be used as a feature; encode it (one_hot, hash) or drop it",
+            _ => "the encoding does not match the schema",
         };
         return Err(LearnError::Data(format!("column `{}` of shard {index}: {what}", feature.name)));
     }

@@ -1,42 +1,45 @@
-//! A tree in values: what a model keeps. Flat lists, an entry a split and an entry a leaf.
+//! Decision trees as stored in a model, with thresholds in feature values. A tree is a set of flat arrays indexed by
+//! split or by leaf.
 
 use serde::{Deserialize, Serialize};
 
 use super::bins::{Bins, FeatureBins};
 use super::grown::{Grown, Rule};
 
-/// A binary tree. A child that is not negative is a split, else the leaf `!child`; split 0 is the root, and a tree
-/// without splits is leaf 0.
+/// A binary decision tree.
+///
+/// A non-negative child is a split index, and a negative one is the leaf `!child`. Split 0 is the root. A tree without
+/// splits consists of leaf 0.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Tree {
-    /// Column that decides, by split.
+    /// The feature of each split.
     pub feature: Vec<u32>,
-    /// `x <= threshold` goes left; thresholds are f32 numbers. 0 where categories decide.
+    /// The threshold of each split: `x <= threshold` goes left. It is 0 for categorical splits.
     pub threshold: Vec<f64>,
-    /// Whether a missing value goes left; of categories also one that was not met in training.
+    /// Whether missing values go left. For categorical splits, this also applies to categories unseen in training.
     pub missing_left: Vec<bool>,
-    /// Ascending slots that go left, where categories decide; else empty.
+    /// The categories that go left, in ascending order. Empty for numeric splits.
     pub slots: Vec<Vec<u32>>,
-    /// Whether categories decide.
+    /// Whether the split is categorical.
     pub categorical: Vec<bool>,
     /// Left child.
     pub left: Vec<i32>,
     /// Right child.
     pub right: Vec<i32>,
-    /// What the split gained.
+    /// The gain of each split.
     pub gain: Vec<f64>,
-    /// Weight of the training rows that came to the split; in models of numeric version 4 and before the sum of their hessians.
+    /// The weight of the training rows that reached each split. Up to numeric version 4, this was their Hessian sum.
     pub cover: Vec<f64>,
-    /// What a leaf adds to the score.
+    /// The value that each leaf adds to the score.
     pub value: Vec<f64>,
-    /// The same of a leaf.
+    /// The cover of each leaf.
     pub leaf_cover: Vec<f64>,
-    /// Training rows of a leaf.
+    /// The number of training rows in each leaf.
     pub leaf_rows: Vec<u64>,
 }
 
 impl Tree {
-    /// A grown tree with its bins turned into values.
+    /// Converts a binned tree, replacing bins with thresholds and categories.
     pub fn new(grown: &Grown, bins: &Bins) -> Self {
         let split_of = grown.split_of();
         let mut out = Self::default();
@@ -69,7 +72,7 @@ impl Tree {
         let (mut threshold, mut slots) = (0.0, Vec::new());
         match (feature, rule) {
             (FeatureBins::Numeric { edges, .. }, Rule::Below { bin, .. }) => {
-                // Past the last edge: every value is on the left.
+                // A bin past the last edge sends every non-missing value left.
                 threshold = edges.get(usize::from(bin)).copied().unwrap_or(f64::from(f32::MAX));
             }
             (FeatureBins::Categories { bins, .. }, rule) => {
@@ -93,7 +96,8 @@ impl Tree {
         self.value.len()
     }
 
-    /// Whether lists have the lengths of a tree over so many features, and every child exists and stands below.
+    /// Returns whether the tree is well formed: the array lengths agree, all feature indices are below `features`, and
+    /// every child exists, follows its parent and has only one parent.
     pub fn is_sound(&self, features: usize) -> bool {
         let n = self.splits();
         let lengths = [
@@ -114,7 +118,7 @@ impl Tree {
             && self.has_one_parent_each()
     }
 
-    /// Whether no node hangs below two others.
+    /// Returns whether no node has two parents.
     fn has_one_parent_each(&self) -> bool {
         let n = self.splits();
         let mut met = vec![false; 2 * n + 1];

@@ -1,5 +1,7 @@
-//! Histograms as bytes: canonical, of the sums alone. A bit for every cell that is not empty, then the gradient and the
-//! hessian of each of these, in the fewest bytes that hold those of all; of few rows the rows themselves.
+//! Canonical, compact wire format for histograms.
+//!
+//! After a header comes a bitmap of the non-empty cells, then the gradient and Hessian of each such cell, using the
+//! smallest byte widths that fit all of them. A small node is serialized as its rows instead.
 
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -12,13 +14,13 @@ use super::few::Few;
 use super::histogram::{FLUSH, Histogram, Pair, pack_sums, unpack};
 use super::sums::Sums;
 
-/// Cells of a word of bits.
+/// The number of cells per bitmap word.
 const GROUP: usize = 64;
-/// Bytes before the bits: rows, features, widths.
+/// The size of the header: the row count, the feature count and the two byte widths.
 const HEAD: usize = 14;
-/// Most bytes of a cell.
+/// The maximum size of an encoded cell.
 const MOST: usize = 16;
-const DAMAGED: &str = "a histogram is cut short or damaged";
+const DAMAGED: &str = "truncated or corrupt histogram";
 
 impl PartialEq for Histogram {
     fn eq(&self, other: &Self) -> bool {
@@ -96,7 +98,7 @@ impl<'de> Deserialize<'de> for Histogram {
     }
 }
 
-/// A cell in one of the forms that sums have.
+/// A histogram cell in packed or wide form.
 trait Cell: Copy + Default {
     fn pair(self) -> Pair;
     fn of(pair: Pair) -> Self;
@@ -126,7 +128,8 @@ impl Cell for Pair {
     }
 }
 
-/// A bit for each cell that is not empty, and the bits in which gradients differ from their signs and hessians from 0.
+/// Builds the bitmap of non-empty cells, and returns the bitwise OR of the significant bits of all gradients and of all
+/// Hessians.
 struct Look<'a, C> {
     cells: &'a [C],
     words: &'a mut Vec<u64>,
@@ -152,13 +155,13 @@ impl<C: Cell> Kernel for Look<'_, C> {
     }
 }
 
-/// Bytes that hold signed numbers and others with these bits, at least one.
+/// Returns the byte widths, at least 1, that fit signed gradients and unsigned Hessians with these significant bits.
 fn widths([signed, unsigned]: [u64; 2]) -> [usize; 2] {
     let bits = |x: u64| (u64::BITS - x.leading_zeros()) as usize;
     [bits(signed) / 8 + 1, bits(unsigned).div_ceil(8).max(1)]
 }
 
-/// What stands before the cells, or (without widths) before rows.
+/// Returns the header. Widths of 0 indicate that rows follow instead of cells.
 fn head(histogram: &Histogram, widths: [usize; 2]) -> Vec<u8> {
     let features = (histogram.features() as u32).to_le_bytes();
     [&histogram.rows().to_le_bytes()[..], &features, &widths.map(|w| w as u8)].concat()
@@ -170,7 +173,8 @@ fn write<C: Cell>(histogram: &Histogram, cells: &[C]) -> Vec<u8> {
     let count: usize = words.iter().map(|w| w.count_ones() as usize).sum();
     let start = HEAD + words.len() * 8;
     let end = start + count * (widths[0] + widths[1]);
-    // A cell is written with more bytes than it has: the next one stands over them, and the last ones are cut off.
+    // Cells are written with fixed-size stores. The next cell overwrites the excess bytes, and those of the last cell
+    // are truncated.
     let mut out = vec![0; end + MOST];
     out[..HEAD].copy_from_slice(&head(histogram, widths));
     let (bits, rest) = out[HEAD..].split_at_mut(words.len() * 8);
@@ -188,7 +192,7 @@ fn write<C: Cell>(histogram: &Histogram, cells: &[C]) -> Vec<u8> {
     out
 }
 
-/// The cells whose bits are set, one after the other, each written as `WRITTEN` bytes.
+/// Writes the non-empty cells consecutively, using stores of `WRITTEN` bytes.
 #[inline(always)]
 fn put<C: Cell, const WRITTEN: usize>(cells: &[C], words: &[u64], widths: [usize; 2], out: &mut [u8]) {
     let (size, shift) = (widths[0] + widths[1], 8 * widths[0] as u32);
@@ -210,7 +214,7 @@ fn put<C: Cell, const WRITTEN: usize>(cells: &[C], words: &[u64], widths: [usize
     }
 }
 
-/// The numbers of the bits that are set, ascending.
+/// Calls `visit` with the position of each set bit, in ascending order.
 #[inline(always)]
 fn set_bits(mut word: u64, mut take: impl FnMut(usize)) {
     while word != 0 {
@@ -239,14 +243,14 @@ fn read(bytes: &[u8]) -> Option<Histogram> {
     }
     let sums = match widths {
         _ if rows > FLUSH as u64 => Sums::Wide(get(&words, widths, cells)),
-        // The usual ones, compiled for their widths.
+        // Specialize for the most common widths.
         [3, 3] => Sums::Packed(get(&words, [3, 3], cells)),
         _ => Sums::Packed(get(&words, widths, cells)),
     };
     Some(Histogram::of_sums(features, rows, sums))
 }
 
-/// The cells whose bits are set, the others empty.
+/// Decodes the cells that the bitmap marks as non-empty, and leaves the others zero.
 #[inline(always)]
 fn get<C: Cell>(words: &[u64], widths: [usize; 2], bytes: &[u8]) -> Vec<C> {
     let mut out = vec![C::default(); words.len() * GROUP];
@@ -264,7 +268,7 @@ fn get<C: Cell>(words: &[u64], widths: [usize; 2], bytes: &[u8]) -> Vec<C> {
     out
 }
 
-/// Eight bytes as a number; past the end zeros.
+/// Reads a little-endian `u64`, padding with zeros past the end.
 #[inline(always)]
 fn number(bytes: &[u8], at: usize) -> u64 {
     if let Some(whole) = bytes.get(at..at + 8) {
@@ -323,7 +327,7 @@ mod tests {
                 assert!(read(&bytes[2..bytes.len() - 1]).is_none());
             }
         }
-        // Few rows cannot have sums that a word does not hold.
+        // A row count within the packed limit is invalid with sums that do not fit a packed word.
         let mut bytes = encode(&histogram(few + 1, 1 << 40, 1));
         let at = bytes.windows(8).position(|w| w == (few + 1).to_le_bytes()).unwrap();
         bytes[at..at + 8].copy_from_slice(&few.to_le_bytes());

@@ -1,4 +1,4 @@
-//! The trees under way on a shard: rows of each by node, and the rounded gradients they are grown from.
+//! Worker state for the trees that are being grown on a shard: their row partitions and quantized gradients.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,21 +19,21 @@ use super::local::Context;
 use super::partition::{Cut, Partition};
 use super::slopes::{Slope, round};
 
-/// A tree under way.
+/// A tree that is being grown on one shard.
 #[derive(Debug)]
 pub(super) struct Work {
-    /// Its number.
+    /// The tree index.
     pub tree: usize,
-    /// Splits that are applied.
+    /// The number of splits applied so far.
     pub splits: usize,
-    /// Rows of its sample by node.
+    /// The tree's sampled rows, grouped by node.
     pub partition: Partition,
-    /// Rounded gradients and hessians of the training rows.
+    /// The packed, quantized gradients and Hessians of the training rows.
     pub pairs: Arc<Vec<u64>>,
 }
 
 impl Work {
-    /// Applies the splits that it lacks.
+    /// Applies the splits that have not been applied yet.
     fn apply(&mut self, level: Level, bins: &Bins, binned: &Binned, splits: &[Split]) {
         if let Some(sparse) = binned.sparse() {
             sparse.apply_splits(level, bins, &splits[self.splits..], &mut self.partition);
@@ -49,17 +49,17 @@ impl Work {
     }
 }
 
-/// The trees under way, by their numbers. Those of a forest that see the same gradients share the rounded ones.
+/// The trees that are being grown on one shard. The trees of a forest share their quantized gradients.
 #[derive(Debug, Default)]
 pub(super) struct Bench {
     works: Vec<Work>,
-    /// Of a forest: rounded gradients of each output, as far as they are made.
+    /// For a forest, the quantized gradients of each output, once computed.
     shared: Vec<Option<Arc<Vec<u64>>>>,
-    /// Room of trees that are finished.
+    /// The gradient buffers of finished trees, for reuse.
     spare: Vec<Vec<u64>>,
 }
 
-/// The parts of a spilled [`Bench`] that are not arrays.
+/// The parts of a spilled [`ActiveTrees`] that are not arrays.
 #[derive(Serialize, Deserialize)]
 pub(super) struct BenchHeader {
     /// Whether each output has shared gradients.
@@ -67,7 +67,7 @@ pub(super) struct BenchHeader {
     works: Vec<WorkHeader>,
 }
 
-/// The parts of a spilled [`Work`] that are not arrays.
+/// The parts of a spilled [`ActiveTree`] that are not arrays.
 #[derive(Serialize, Deserialize)]
 struct WorkHeader {
     tree: usize,
@@ -98,7 +98,7 @@ impl Bench {
         BenchHeader { shared: self.shared.iter().map(Option::is_some).collect(), works }
     }
 
-    /// Restores the trees from the header and the sections of [`Bench::save`].
+    /// Restores the trees from the header and the sections of [`ActiveTrees::save`].
     pub(super) fn load(header: BenchHeader, sections: &mut SectionReader<'_>) -> Result<Self, LearnError> {
         let mut shared: Vec<Option<Arc<Vec<u64>>>> = Vec::with_capacity(header.shared.len());
         for is_present in header.shared {
@@ -118,7 +118,7 @@ impl Bench {
         Ok(Self { works, shared, spare: Vec::new() })
     }
 
-    /// Bytes on the heap.
+    /// Returns the heap size in bytes.
     pub(super) fn bytes(&self) -> usize {
         let shared: usize = self.shared.iter().flatten().map(|pairs| pairs.len() * 8).sum();
         let spare: usize = self.spare.iter().map(|room| room.capacity() * 8).sum();
@@ -126,18 +126,18 @@ impl Bench {
         spare + shared + self.works.iter().map(|work| work.partition.bytes() + own(work)).sum::<usize>()
     }
 
-    /// A tree that is under way.
+    /// Returns the state of a tree, if it is active.
     pub(super) fn of(&self, tree: usize) -> Option<&Work> {
         self.works.iter().find(|work| work.tree == tree)
     }
 
-    /// The same, taken away.
+    /// Removes and returns the state of a tree.
     pub(super) fn take(&mut self, tree: usize) -> Option<Work> {
         let at = self.works.iter().position(|work| work.tree == tree)?;
         Some(self.works.swap_remove(at))
     }
 
-    /// Keeps the room of a tree that is finished.
+    /// Saves the gradient buffer of a finished tree for reuse.
     pub(super) fn recycle(&mut self, work: Work) {
         self.spare.extend(Arc::try_unwrap(work.pairs));
     }
@@ -147,7 +147,7 @@ impl Bench {
         *self = Self::default();
     }
 
-    /// Drops trees before this one: they are finished.
+    /// Drops the trees with an index below `tree`, which are finished.
     pub(super) fn drop_before(&mut self, tree: usize) {
         while let Some(at) = self.works.iter().position(|work| work.tree < tree) {
             let work = self.works.swap_remove(at);
@@ -155,8 +155,8 @@ impl Bench {
         }
     }
 
-    /// Brings trees to their splits, from the root where they are not under way or further on. `slopes` are those of
-    /// all outputs, one after the other.
+    /// Applies the splits of `parts`, restarting a tree from its root if it is not active or is ahead of the request.
+    /// `gradients` is in output-major order.
     pub(super) fn advance(
         &mut self,
         context: Context<'_>,
@@ -167,7 +167,7 @@ impl Bench {
     ) {
         let outputs = context.objective.outputs();
         let rows = slopes.len() / outputs;
-        // Trees of a round have one sample.
+        // The trees of one round share a row sample.
         let mut last: Option<(usize, Vec<u16>)> = None;
         for part in parts {
             let tree = part.tree as usize;
@@ -190,9 +190,10 @@ impl Bench {
         }
     }
 
+    /// Returns the quantized gradients for a tree.
     fn pairs(&mut self, context: Context<'_>, shard: &EncodedShard, slopes: &[Slope], part: &Part) -> Arc<Vec<u64>> {
         let (tree, outputs) = (part.tree as usize, context.objective.outputs());
-        // Trees of a forest see the gradients of no tree: rounded once they serve all.
+        // All trees of a forest use the initial gradients, so quantize them once per output.
         let number = if context.settings.forest { tree % outputs } else { tree };
         if let Some(Some(pairs)) = self.shared.get(number).filter(|_| context.settings.forest) {
             return Arc::clone(pairs);
@@ -211,7 +212,7 @@ impl Bench {
     }
 }
 
-/// Rows of a round's trees.
+/// Samples the rows for the trees of a round, by Poisson bootstrap or Bernoulli subsampling.
 fn sample(context: Context<'_>, shard: &EncodedShard, round: usize, rows: usize) -> Vec<u16> {
     let settings = context.settings;
     let draws = Stream::new(settings.seed, "rows of a tree", settings.drawn_round(round), u64::from(shard.index));
@@ -225,7 +226,7 @@ fn sample(context: Context<'_>, shard: &EncodedShard, round: usize, rows: usize)
     }
 }
 
-/// A Poisson number of mean 1 from a uniform one, by its distribution.
+/// Converts a uniform random number to a Poisson(1) sample by inverting the cumulative distribution.
 fn poisson(uniform: f64) -> usize {
     let (mut term, mut sum, mut count) = (0.367_879_441_171_442_3, 0.367_879_441_171_442_3, 0);
     while uniform >= sum && count < 16 {

@@ -1,5 +1,5 @@
-//! What several test files need: a documented generator of numbers, shards cut from rows, and a run of a
-//! program as several workers would do it, with blocks that arrive in any order.
+//! Shared test helpers: a portable random number generator, construction of shards from rows, and a simulated
+//! multi-worker run in which partial results arrive in any order.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -13,8 +13,8 @@ use sheaf_learn::shard::{Column, EncodedShard, Feature, FeatureKind, Schema, Seg
 use sheaf_learn::tree::{Block, Merger, cover};
 use sheaf_learn::trees::model::TreeModel;
 
-/// Knuth's MMIX generator, as in the reference scripts: x ← 6364136223846793005·x + 1442695040888963407 mod 2⁶⁴;
-/// a draw is the upper 32 bits.
+/// Knuth's MMIX linear congruential generator, as used in the reference scripts: x ← 6364136223846793005·x +
+/// 1442695040888963407 mod 2⁶⁴. Each output is the upper 32 bits.
 pub struct Lcg(pub u64);
 
 impl Lcg {
@@ -28,7 +28,7 @@ impl Lcg {
     }
 }
 
-/// What a learner makes of shards: the model, which belongs to the schema, and the whole result.
+/// Trains a learner on the shards. Returns the model, validated against the schema, and the full result.
 pub fn fit(name: &str, params: Value, schema: &Schema, shards: &[EncodedShard]) -> (Model, Value) {
     let spec = ProgramSpec { name: name.into(), params, schema: schema.clone() };
     let result = sheaf_learn::program::run(spec.build().unwrap().as_ref(), shards).unwrap();
@@ -37,7 +37,7 @@ pub fn fit(name: &str, params: Value, schema: &Schema, shards: &[EncodedShard]) 
     (model, result)
 }
 
-/// The same of a learner of trees.
+/// Like [`fit`], for a learner that produces a tree model.
 pub fn fit_trees(name: &str, params: Value, schema: &Schema, shards: &[EncodedShard]) -> (TreeModel, Value) {
     match fit(name, params, schema, shards) {
         (Model::Trees(model), result) => (model, result),
@@ -45,7 +45,7 @@ pub fn fit_trees(name: &str, params: Value, schema: &Schema, shards: &[EncodedSh
     }
 }
 
-/// A whole dataset before it is cut: a shard of any number of rows whose segments are not grouped yet.
+/// A test dataset before it is divided into shards. Its rows are not yet grouped by data split.
 #[derive(Clone, Default)]
 pub struct Rows {
     pub segments: Vec<Segment>,
@@ -70,7 +70,7 @@ fn pick_column(column: &Column, rows: &[usize]) -> Column {
 }
 
 impl Rows {
-    /// One shard of a range of rows, stably grouped by segment.
+    /// Builds one shard from a range of rows, grouped by data split in stable order.
     pub fn shard(&self, index: usize, range: Range<usize>) -> EncodedShard {
         let of = |segment: Segment| range.clone().filter(move |r| self.segments[*r] == segment);
         let order: Vec<usize> = Segment::ALL.into_iter().flat_map(of).collect();
@@ -91,14 +91,14 @@ impl Rows {
         }
     }
 
-    /// Shards of `size` rows.
+    /// Divides the dataset into shards of `size` rows.
     pub fn shards(&self, size: usize) -> Vec<EncodedShard> {
         let starts = (0..self.segments.len()).step_by(size).enumerate();
         starts.map(|(i, start)| self.shard(i, start..(start + size).min(self.segments.len()))).collect()
     }
 }
 
-/// Numeric columns of these names.
+/// Returns a schema of numeric columns with the given names.
 pub fn schema(names: &[&str]) -> Schema {
     let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
     let features = names.iter().map(|n| Feature { name: (*n).to_owned(), kind: kind.clone() }).collect();
@@ -114,8 +114,10 @@ pub fn run(program: &dyn Program, shards: &[EncodedShard]) -> Value {
     sheaf_learn::program::run(program, shards).unwrap()
 }
 
-/// Runs a program as workers that hold the ranges between `cuts`: each reduces its range to blocks, blocks
-/// arrive in an order drawn from `seed`, every partial is asked twice, and locals are lost now and then.
+/// Runs a program on simulated workers, each of which holds the shards between two of the `cuts`.
+///
+/// Each worker reduces its range to blocks of the reduction tree, which arrive in a random order determined by `seed`.
+/// Every partial is computed twice, and per-shard state is occasionally dropped.
 pub fn run_as_workers(program: &dyn Program, shards: &[EncodedShard], cuts: &[usize], seed: u64) -> Value {
     let mut random = Lcg(seed);
     let count = shards.len() as u32;
@@ -136,7 +138,7 @@ pub fn run_as_workers(program: &dyn Program, shards: &[EncodedShard], cuts: &[us
                     locals[i] = program.local();
                 }
                 let partial = step.partial(&shards[i], &mut locals[i]);
-                assert_eq!(partial, step.partial(&shards[i], &mut locals[i]), "a partial changes when asked again");
+                assert_eq!(partial, step.partial(&shards[i], &mut locals[i]), "a partial changed when it was recomputed");
                 merger.insert(Block { level: 0, index: i as u32 }, partial, |a, b| program.merge(a, b)).unwrap();
             }
             let sent = merger.into_blocks();
@@ -148,7 +150,7 @@ pub fn run_as_workers(program: &dyn Program, shards: &[EncodedShard], cuts: &[us
         for (block, value) in blocks {
             merger.insert(block, value, |a, b| program.merge(a, b)).unwrap();
         }
-        let total = merger.total().expect("every shard is in");
+        let total = merger.total().expect("all shards have been merged");
         drop(step);
         if program.update(&mut state, total).unwrap() == Progress::Done {
             return program.finish(state).unwrap();
@@ -162,7 +164,7 @@ pub fn shuffle<T>(items: &mut [T], random: &mut Lcg) {
     }
 }
 
-/// Asserts that 1, 2, 3, 5 and 8 workers in any order give the bits that one gives.
+/// Asserts that runs on 1, 2, 3, 5 and 8 workers are bit-for-bit identical to a sequential run, and returns the result.
 pub fn assert_independent_of_workers(program: &dyn Program, shards: &[EncodedShard]) -> Value {
     let expected = run(program, shards);
     for workers in [1, 2, 3, 5, 8] {

@@ -1,4 +1,5 @@
-//! What is tried: every learner of the registry with several parameters, a program of integers, and the rows for both.
+//! Conformance test cases: every learner in the registry with several parameter sets, a synthetic integer algorithm,
+//! and their dataset.
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,7 +16,7 @@ use super::sums;
 
 const ROWS: usize = 3_000;
 
-/// Parameters with which each learner is tried.
+/// Returns the parameter sets with which a learner is tested.
 fn variants(entry: &Entry) -> Vec<Value> {
     match entry.name {
         "linear_regression" => vec![
@@ -88,11 +89,11 @@ fn variants(entry: &Entry) -> Vec<Value> {
             json!({"trees": 5, "max_samples": 64, "contamination": 0.1, "seed": 2}),
             json!({"trees": 3, "max_samples": 17, "max_features": 0.5}),
         ],
-        other => panic!("say with which parameters `{other}` is tried"),
+        other => panic!("add test parameters for `{other}`"),
     }
 }
 
-/// A model to go on from.
+/// Trains a model for use as a warm start.
 fn earlier(entry: &Entry, params: Value) -> Value {
     let schema = schema_of(entry, &params);
     let spec = ProgramSpec { name: entry.name.into(), params, schema };
@@ -103,13 +104,14 @@ fn learners() -> impl Iterator<Item = &'static Entry> {
     ALGORITHMS.iter().filter(|e| e.kind == Kind::Learner)
 }
 
-/// What is tried: a program with parameters, or the program of integers.
+/// The subject of a conformance test: a registered program with its parameters, or the synthetic integer algorithm.
 pub enum Case {
     Of(ProgramSpec),
     Sums,
 }
 
-/// Two statistics in one pass, of which one needs a step and the other five.
+/// Returns a shared scan of two statistics, followed by each of them alone. One needs a single step and the other needs
+/// five.
 pub fn statistics() -> [ProgramSpec; 3] {
     let spec = |name: &str, params: Value, columns: Range<usize>| {
         let features = schema().features[columns].to_vec();
@@ -122,7 +124,7 @@ pub fn statistics() -> [ProgramSpec; 3] {
 }
 
 impl Case {
-    /// The dataset with the columns that the case takes.
+    /// Returns the dataset with the columns that this case uses.
     pub fn shards(&self, size: usize) -> Vec<EncodedShard> {
         match self {
             Case::Of(spec) => shards_of(spec, size),
@@ -130,7 +132,7 @@ impl Case {
         }
     }
 
-    /// Its program at a kernel level.
+    /// Builds the program for the given SIMD instruction set.
     pub fn build_at(&self, level: Level) -> Box<dyn Program> {
         match self {
             Case::Of(spec) => spec.build_at(level).unwrap(),
@@ -138,7 +140,7 @@ impl Case {
         }
     }
 
-    /// Its program at the widest level.
+    /// Builds the program for the widest available instruction set.
     pub fn build(&self) -> Box<dyn Program> {
         self.build_at(Level::detect())
     }
@@ -169,7 +171,7 @@ pub fn each_spec(filter: impl Fn(&Entry) -> bool, check: impl Fn(&ProgramSpec)) 
     each_of(|entry| if filter(entry) { variants(entry) } else { Vec::new() }, check);
 }
 
-/// Tries every learner with these parameters, and names all that fail.
+/// Runs `check` on every learner with each of its parameter sets, and reports all failures together.
 pub fn each_of(variants: impl Fn(&Entry) -> Vec<Value>, check: impl Fn(&ProgramSpec)) {
     let mut failed = Vec::new();
     for entry in learners() {
@@ -180,15 +182,15 @@ pub fn each_of(variants: impl Fn(&Entry) -> Vec<Value>, check: impl Fn(&ProgramS
             }
         }
     }
-    assert!(failed.is_empty(), "these fail, in the order of the messages above:\n{}", failed.join("\n"));
+    assert!(failed.is_empty(), "these cases failed, in the order of the messages above:\n{}", failed.join("\n"));
 }
 
-/// Learners whose models have a coefficient per slot.
+/// Returns true for learners whose models have one coefficient per encoded column.
 pub fn is_linear(entry: &Entry) -> bool {
     ["linear_regression", "logistic_regression"].contains(&entry.name)
 }
 
-/// A fixed number in [−1, 1).
+/// Returns a deterministic pseudorandom number in [−1, 1).
 fn number(i: usize, column: u64) -> f64 {
     let mut x = (i as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ (column + 1).wrapping_mul(0xd1b5_4a32_d192_ed03);
     x ^= x >> 31;
@@ -216,12 +218,13 @@ pub fn schema() -> Schema {
     }
 }
 
-/// What a learner with these parameters predicts.
+/// Returns the task of a learner with the given parameters.
 pub fn task_of(name: &str, params: &Value) -> Option<Task> {
     sheaf_learn::registry::task(name, &serde_json::from_value(params.clone()).unwrap())
 }
 
-/// The schema without what a learner does not read, and with its classes: trees do not mix sparse and dense features.
+/// Returns the schema for a learner, with the classes of its task. Only linear learners get the sparse feature, because
+/// trees cannot mix sparse and dense features.
 fn schema_of(entry: &Entry, params: &Value) -> Schema {
     let mut schema = schema();
     if task_of(entry.name, params) == Some(Task::Multiclass) {
@@ -233,13 +236,13 @@ fn schema_of(entry: &Entry, params: &Value) -> Schema {
     schema
 }
 
-/// The dataset with the columns of a spec's schema, which are the first ones. Where there are three classes, the second
-/// ones are rows with a large `a` that would be of the first.
+/// Returns the dataset with the leading columns that the spec's schema has. For multiclass tasks, the middle class
+/// consists of the negative rows with a large `a`.
 pub fn shards_of(spec: &ProgramSpec, size: usize) -> Vec<EncodedShard> {
     suited(spec, shards(size))
 }
 
-/// These rows of the dataset in this order, as one such shard of training rows.
+/// Returns the given rows of the dataset, in that order, as one shard of training rows adapted to the spec.
 pub fn training_rows(spec: &ProgramSpec, rows: impl Iterator<Item = usize>) -> EncodedShard {
     suited(spec, vec![shard(0, rows, Some(Segment::Train))]).remove(0)
 }
@@ -259,7 +262,7 @@ fn suited(spec: &ProgramSpec, mut shards: Vec<EncodedShard>) -> Vec<EncodedShard
     shards
 }
 
-/// Rows `rows` of the dataset as one shard: about a fifth are not training rows; or all of them are of one segment.
+/// Builds one shard from the given rows. About a fifth are held out, unless `only` puts all rows in one data split.
 fn shard(index: u32, rows: impl Iterator<Item = usize>, only: Option<Segment>) -> EncodedShard {
     let segment = |i: usize| only.map_or_else(|| usize::from(number(i, 50) > 0.6) * (1 + i % 2), |segment| segment as usize);
     let mut order: Vec<usize> = rows.collect();
@@ -296,14 +299,13 @@ fn shard(index: u32, rows: impl Iterator<Item = usize>, only: Option<Segment>) -
         target: Some(order.iter().map(|&i| if score(i) > 0.0 { 1.0 } else { 0.0 }).collect()),
         weight: Some(order.iter().map(|&i| 1.0 + (i % 3) as f64 * 0.37).collect()),
         offset: Some(order.iter().map(|&i| 0.05 * number(i, 30)).collect()),
-        // Up to seven rows of a segment are a query.
+        // Each query group has up to seven rows of the same split.
         query: Some((0..n).map(|at| (at / 7 + n * ends.iter().filter(|end| at >= **end).count()) as u32).collect()),
         row_ids: None,
     }
 }
 
-/// The dataset in shards of `size` rows; some of them hold no training row (rows of one other segment),
-/// one holds no row at all.
+/// Returns the dataset in shards of `size` rows. Some shards have no training rows, and the last one is empty.
 pub fn shards(size: usize) -> Vec<EncodedShard> {
     let mut out: Vec<EncodedShard> = Vec::new();
     for (i, at) in (0..ROWS).step_by(size).enumerate() {

@@ -1,5 +1,7 @@
-//! A cluster in a process: workers that reduce ranges of shards, blocks that arrive in any order, caches that are lost,
-//! coordinators that start again from bytes.
+//! An in-process simulated cluster with fault injection.
+//!
+//! Workers reduce ranges of shards, blocks arrive in any order, caches can be lost, and the coordinator can restart
+//! from a serialized checkpoint.
 
 use sheaf_learn::algorithm::{Exchange, LearnError, Progress};
 use sheaf_learn::kernels::Level;
@@ -10,28 +12,28 @@ use sheaf_learn::tree::{Block, Merger};
 
 use super::cases::Case;
 
-/// How a run is disturbed.
+/// The worker layout of a run and the faults that are injected into it.
 #[derive(Default)]
 pub struct Trouble {
-    /// Ends of the shard ranges of the workers; empty: one worker.
+    /// The end of each worker's shard range, except the last worker's. Empty for a single worker.
     pub cuts: Vec<usize>,
-    /// Level of each worker in turn; empty: the widest.
+    /// The SIMD instruction sets, assigned to workers round-robin. If empty, all use the widest.
     pub levels: Vec<Level>,
-    /// Seed of the order of arrival; 0: in order.
+    /// The seed for the order of arrival, or 0 for sequential order.
     pub shuffle: u64,
-    /// Ask every partial twice.
+    /// Compute every partial twice.
     pub twice: bool,
-    /// Forget some caches before each step.
+    /// Drop some per-shard state before each step.
     pub forget: bool,
     /// Save and restore the state of every shard after each step.
     pub spill: bool,
-    /// Rebuild every program before each step, the state and the chapters from bytes.
+    /// Before each step, rebuild the programs, reload the state from bytes and recreate the broadcast variables.
     pub restart: bool,
-    /// Merge partials along the tree also where they could be summed.
+    /// Merge partials along the reduction tree even if they could be summed in any order.
     pub merge: bool,
 }
 
-/// A generator of small numbers.
+/// A linear congruential generator of small random numbers.
 struct Draw(u64);
 
 impl Draw {
@@ -40,13 +42,13 @@ impl Draw {
         (self.0 >> 33) as usize % below
     }
 
-    /// The next of what is left: the first unless the order is shuffled.
+    /// Returns the index of the next of `remaining` items, which is 0 unless the order is shuffled.
     fn next(&mut self, trouble: &Trouble, left: usize) -> usize {
         if trouble.shuffle == 0 { 0 } else { self.below(left) }
     }
 }
 
-/// One step as several workers see it.
+/// The input that all workers receive for one step.
 struct Round<'a> {
     number: usize,
     chapters: &'a Chapters,
@@ -54,7 +56,7 @@ struct Round<'a> {
     message: Vec<u8>,
 }
 
-/// A cluster: workers reduce their ranges, the coordinator finishes.
+/// A simulated cluster, in which workers reduce their shard ranges and the coordinator merges the results.
 struct Cluster<'a> {
     shards: &'a [EncodedShard],
     trouble: &'a Trouble,
@@ -75,7 +77,7 @@ impl<'a> Cluster<'a> {
         levels.into_iter().map(|level| case.build_at(level)).collect()
     }
 
-    /// The total of a step from every worker.
+    /// Runs one step on every worker and returns the merged total.
     fn step(&mut self, round: &Round<'_>) -> Option<Partial> {
         let sum = self.programs[0].exchange() == Exchange::Sum && !self.trouble.merge;
         let mut blocks = Vec::new();
@@ -98,10 +100,10 @@ impl<'a> Cluster<'a> {
                 merger.insert(block, partial, |a, b| program.merge(a, b)).unwrap();
             }
         }
-        if sum { total } else { merger.total().expect("every shard is in") }
+        if sum { total } else { merger.total().expect("all shards have been merged") }
     }
 
-    /// A worker's blocks along the tree.
+    /// Reduces a worker's shards to blocks of the reduction tree.
     fn reduce(&mut self, worker: usize, mut own: Vec<usize>, round: &Round<'_>) -> Vec<(Block, Option<Partial>)> {
         let program = self.programs[worker].as_ref();
         let opened = program.open(round.chapters, round.count, &round.message).unwrap();
@@ -113,7 +115,7 @@ impl<'a> Cluster<'a> {
             }
             let partial = opened.partial(&self.shards[i], &mut self.locals[i]);
             if self.trouble.twice {
-                assert_eq!(opened.partial(&self.shards[i], &mut self.locals[i]), partial, "asked twice");
+                assert_eq!(opened.partial(&self.shards[i], &mut self.locals[i]), partial, "the recomputed partial differs");
                 ask_lean(opened.as_ref(), &self.shards[i], &mut self.locals[i], partial.as_ref());
             }
             if self.trouble.spill {
@@ -124,7 +126,7 @@ impl<'a> Cluster<'a> {
         merger.into_blocks()
     }
 
-    /// A worker's shards, added to two accumulators by chance, which then stand for blocks.
+    /// Adds each of a worker's shards to one of two accumulators at random, and returns them as placeholder blocks.
     fn sum(&mut self, worker: usize, mut own: Vec<usize>, round: &Round<'_>) -> Vec<(Block, Option<Partial>)> {
         let program = self.programs[worker].as_ref();
         let opened = program.open(round.chapters, round.count, &round.message).unwrap();
@@ -160,7 +162,7 @@ impl SectionSource for SavedSections {
     }
 }
 
-/// Replaces a local by its restored copy, if the algorithm can spill it.
+/// Replaces per-shard state with its saved and restored copy, if the algorithm can spill it.
 fn save_and_restore(step: &dyn Step, local: &mut Local) {
     let save = |local: &Local| Some(SavedSections(step.save_local(local)?.iter().map(|s| s.bytes.to_vec()).collect()));
     let Some(mut saved) = save(local) else { return };
@@ -170,15 +172,15 @@ fn save_and_restore(step: &dyn Step, local: &mut Local) {
     *local = restored;
 }
 
-/// A partial from what the local stands for, where it does.
+/// If the step reports that it does not read the columns, asserts that it computes the same partial without them.
 fn ask_lean(step: &dyn Step, shard: &EncodedShard, local: &mut Local, expected: Option<&Partial>) {
     if !step.reads_columns(local) {
         let lean = EncodedShard { columns: Vec::new(), ..shard.clone() };
-        assert_eq!(step.partial(&lean, local).as_ref(), expected, "asked without the columns");
+        assert_eq!(step.partial(&lean, local).as_ref(), expected, "the partial differs without the columns");
     }
 }
 
-/// Runs as a cluster would.
+/// Runs a case on the simulated cluster and returns the result as JSON.
 pub fn run_cluster(case: &Case, shards: &[EncodedShard], trouble: &Trouble) -> String {
     let mut cluster = Cluster::new(case, shards, trouble);
     let mut state = cluster.programs[0].start().unwrap();
@@ -198,10 +200,10 @@ pub fn run_cluster(case: &Case, shards: &[EncodedShard], trouble: &Trouble) -> S
             return cluster.programs[0].finish(state).unwrap().to_string();
         }
     }
-    unreachable!("a program ends")
+    unreachable!("the loop returns when the program is done")
 }
 
-/// A run that keeps every state it went through, as bytes.
+/// A finished run, with the serialized state before each step.
 pub struct Recorded {
     pub states: Vec<Vec<u8>>,
     pub chapters: Vec<Vec<u8>>,
@@ -228,18 +230,19 @@ pub fn record(case: &Case, shards: &[EncodedShard]) -> Recorded {
     }
 }
 
-/// Goes on from a state as a coordinator does that was restarted: what workers keep is newer than the state.
+/// Resumes from a checkpoint as a restarted coordinator would. The workers' per-shard state is newer than the
+/// checkpoint.
 pub fn go_on(case: &Case, shards: &[EncodedShard], from: &[u8], recorded: &Recorded, locals: Vec<Local>) -> (String, Vec<Local>) {
     let trouble = Trouble::default();
     let mut cluster = Cluster { locals, ..Cluster::new(case, shards, &trouble) };
     let mut state: State = cluster.programs[0].load(from).unwrap();
-    // The workers have all chapters already.
+    // The workers already have all broadcast variables.
     let mut decoded = cluster.programs[0].chapters();
     recorded.chapters.iter().for_each(|chapter| cluster.programs[0].append(&mut decoded, chapter).unwrap());
     loop {
         let program = cluster.programs[0].as_ref();
         let own = chapters_from(program, &state, 0).unwrap();
-        assert_eq!(own, recorded.chapters[..own.len()], "{case}: chapters changed");
+        assert_eq!(own, recorded.chapters[..own.len()], "{case}: the broadcast variables changed");
         let round = Round { number: 0, chapters: &decoded, count: own.len(), message: program.message(&state).unwrap() };
         let total = cluster.step(&round);
         if cluster.programs[0].update(&mut state, total).unwrap() == Progress::Done {

@@ -1,4 +1,5 @@
-//! What rows mean to every learner: a weight is a count, and constant columns, one row and unseen categories give numbers.
+//! Row semantics that every learner must follow: a weight acts as a repeat count, and constant columns, a single row
+//! and unseen categories give finite predictions.
 
 use std::iter::repeat_n;
 
@@ -18,7 +19,8 @@ fn fit(spec: &ProgramSpec, shards: &[EncodedShard]) -> Result<Model, LearnError>
     Ok(model)
 }
 
-/// Predictions, all of them numbers, for rows with every category: also the one that never trains, and none.
+/// Returns the predictions for rows with every category, including an unseen and a missing one, and asserts that they
+/// are finite.
 fn predictions(spec: &ProgramSpec, model: &Model) -> Vec<f64> {
     let mut rows = coarse(training_rows(spec, 0..200));
     rows.columns[6] = Column::Code([0, 1, 2, 3, u32::MAX].into_iter().cycle().take(rows.rows).collect());
@@ -28,7 +30,8 @@ fn predictions(spec: &ProgramSpec, model: &Model) -> Vec<f64> {
     found
 }
 
-/// So few values that each has a bin: edges between more of them follow the number of rows, as LightGBM's do.
+/// Rounds the values so that each gets its own histogram bin. With more distinct values, the bin edges would depend on
+/// the number of rows, as in LightGBM.
 fn coarse(mut shard: EncodedShard) -> EncodedShard {
     for column in &mut shard.columns {
         match column {
@@ -40,7 +43,8 @@ fn coarse(mut shard: EncodedShard) -> EncodedShard {
     shard
 }
 
-/// Parameters with which nothing that is drawn depends on the rows. `l2` is written: that of sparse columns follows their number.
+/// Returns parameter sets with which no random sampling depends on the rows. `l2` is explicit, because its default for
+/// sparse columns depends on the number of rows.
 fn undrawn(entry: &Entry) -> Vec<Value> {
     let of_tasks = |params: fn(&str) -> Value| ["regression", "binary", "multiclass"].map(params).to_vec();
     match entry.name {
@@ -52,9 +56,9 @@ fn undrawn(entry: &Entry) -> Vec<Value> {
             |task| json!({"task": task, "hidden": [5], "epochs": 5, "batch_size": 65_536, "optimizer": "sgd", "learning_rate": 0.1}),
         ),
         "kmeans" => vec![json!({"k": 1})],
-        // They always draw rows or thresholds.
+        // These learners always sample rows or thresholds.
         "extra_trees" | "isolation_forest" | "random_forest" => Vec::new(),
-        other => panic!("say with which parameters `{other}` draws nothing"),
+        other => panic!("add parameters with which `{other}` does not sample"),
     }
 }
 
@@ -63,7 +67,7 @@ fn a_weight_of_two_is_the_row_twice() {
     const ROWS: usize = 2_000;
     each_of(undrawn, |spec| {
         let once = training_rows(spec, 0..ROWS);
-        // Weights go with the target, so that a learner that ignores them is far off.
+        // The weights correlate with the target, so a learner that ignores them gives very different predictions.
         let target = once.target.clone().unwrap();
         let count = |row: usize| 1 + usize::from(target[row] > 0.0 && row % 4 < 3);
         let twice = training_rows(spec, (0..ROWS).flat_map(|row| repeat_n(row, count(row))));
@@ -89,7 +93,7 @@ fn a_constant_column_and_an_unseen_category_do_no_harm() {
     );
 }
 
-/// A model that predicts numbers, or a refusal.
+/// Asserts that training gives either a model with finite predictions or a data or parameter error.
 fn assert_answered(spec: &ProgramSpec, shard: EncodedShard) {
     match fit(spec, &[shard]) {
         Ok(model) => drop(predictions(spec, &model)),

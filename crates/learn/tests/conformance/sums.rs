@@ -1,5 +1,7 @@
-//! A program whose partials are integers, with chapters and locals that count: in every round it halves the
-//! rows' remainders by an edge that it learns from the sums of the round before.
+//! A synthetic distributed algorithm that exercises integer partials, broadcast variables and per-shard state.
+//!
+//! Each round computes an edge (a threshold) from sums over the rows' keys and broadcasts it. Workers use it to
+//! transform their cached keys for the next round.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +11,7 @@ use sheaf_learn::program::{Erased, Program};
 use sheaf_learn::shard::{EncodedShard, Segment};
 
 const ROUNDS: usize = 4;
-/// Steps of a round: the first asks for sums, the second for counts beside the edge.
+/// The number of steps per round. The first collects the sum of the keys in each cell, and the second their count.
 const STEPS: usize = 2;
 const CELLS: usize = 32;
 
@@ -18,7 +20,8 @@ struct State {
     edges: Vec<i64>,
     step: usize,
     sums: Vec<i64>,
-    /// Sums so far per edge: made again from nothing, since the edges say it all.
+    /// The edges computed since the state was loaded, by index. It is not serialized, because it can be derived from
+    /// `edges`.
     #[serde(skip)]
     remembered: BTreeMap<usize, i64>,
 }
@@ -28,7 +31,7 @@ struct Message {
     step: usize,
 }
 
-/// What a worker keeps: the rows' keys after so many edges.
+/// Per-shard state: the keys of the rows after applying `edges`.
 #[derive(Default)]
 struct Keys {
     edges: Vec<i64>,
@@ -76,7 +79,7 @@ impl Algorithm for Sums {
     }
 
     fn advance(&self, _: &Message, chapters: &[i64], shard: &EncodedShard, local: &mut Keys) {
-        // What is newer than the message is of no use.
+        // Discard state that is newer than the step input.
         if local.keys.is_none() || !chapters.starts_with(&local.edges) {
             let rows = shard.range(Segment::Train);
             *local = Keys { edges: Vec::new(), keys: Some(rows.map(|row| key(shard, row)).collect()) };
@@ -89,7 +92,8 @@ impl Algorithm for Sums {
     }
 
     fn reads_columns(&self, _: &Message, local: &Keys) -> bool {
-        // A local that is newer than the message reads them too, and it is not seen here: it never leaves this out.
+        // State that is newer than the step input must reread the columns. That cannot be detected here, so any state
+        // with edges asks for them.
         local.keys.is_none() || !local.edges.is_empty()
     }
 
@@ -127,7 +131,7 @@ impl Algorithm for Sums {
     }
 }
 
-/// The program.
+/// Returns the algorithm as a type-erased program.
 pub fn program() -> Box<dyn Program> {
     Box::new(Erased(Sums))
 }

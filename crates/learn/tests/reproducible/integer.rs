@@ -1,11 +1,11 @@
-//! A plain big integer, as slow as it is simple: what exact sums are compared with.
+//! A simple, slow big integer that serves as the reference for exact sums.
 
 use std::cmp::Ordering;
 
-/// Places by which every f64, and the middle between any two neighbours, becomes an integer.
+/// Scaling by 2^`SCALE` turns every `f64`, and the midpoint of any two adjacent ones, into an integer.
 pub const SCALE: u32 = 1075;
 
-/// Sign and digits of 32 bits, lowest first, without zeros at the top.
+/// A sign and 32-bit digits, least significant first, without leading zeros.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Integer {
     negative: bool,
@@ -24,7 +24,7 @@ impl Integer {
         Self::new(false, vec![n as u32, (n >> 32) as u32])
     }
 
-    /// x · 2^[`SCALE`]; the infinities stand for ±2^1024.
+    /// Returns x · 2^[`SCALE`]. The infinities are treated as ±2^1024.
     pub fn scaled(x: f64) -> Self {
         let bits = x.to_bits();
         let biased = (bits >> 52 & 0x7ff) as u32;
@@ -114,12 +114,13 @@ impl Integer {
     }
 }
 
-/// Whether `x` is the f64 nearest to numerator / (denominator · 2^`places`), ties to even; the denominator is positive.
+/// Returns true if `x` is the `f64` nearest to numerator / (denominator · 2^`exponent`), with ties to even. The
+/// denominator must be positive.
 pub fn is_nearest(x: f64, numerator: &Integer, denominator: &Integer, places: u32) -> bool {
     if x.is_nan() {
         return false;
     }
-    // Both sides of  below ≤ 2 · value ≤ above, times denominator · 2^places · 2^SCALE.
+    // Check x + previous ≤ 2 · value ≤ x + next, with all sides multiplied by denominator · 2^exponent · 2^SCALE.
     let value = numerator.shifted(SCALE + 1);
     let side = |neighbour: f64| {
         let neighbour = if neighbour.is_infinite() && x.is_infinite() { -neighbour } else { neighbour };

@@ -1,5 +1,7 @@
-//! Values from elsewhere: `math.fsum` of Python, the certified values of NIST's Statistical Reference Datasets, exact
-//! rational arithmetic (Python's `fractions`) rounded once.
+//! Known-answer tests of exact sums.
+//!
+//! The expected values come from Python's `math.fsum`, the certified values of the NIST Statistical Reference Datasets,
+//! and exact rational arithmetic (Python's `fractions`) rounded once.
 
 use sheaf_learn::kernels::Level;
 use sheaf_learn::reproducible::{Fit, Spread, Sums, Total};
@@ -27,7 +29,7 @@ fn sums_that_cancel_are_those_of_fsum() {
         (&[5e-324; 3], 1.5e-323),
         (&inverse_squares, f64::from_bits(0x3ffa_4d8e_550a_9466)),
         (&roots, f64::from_bits(0x4035_fbbe_23b1_1714)),
-        // Where `fsum` gives up: the exact sum of terms whose partial sums overflow.
+        // `fsum` fails on this case, because the partial sums overflow although the exact sum does not.
         (&[1e308, 1e308, -1e308], 1e308),
     ];
     for (values, expected) in cases {
@@ -58,8 +60,8 @@ fn what_is_not_finite_decides_and_can_be_taken_away() {
     assert_eq!((one.variance(false), one.variance(true), one.squares()), (Some(0.0), None, Some(0.0)));
 }
 
-/// NumAcc3 and NumAcc4 of NIST: 1001 numbers around a large mean, of certified mean 1000000.2 (10000000.2) and
-/// standard deviation 0.1. The bits are those of the f64 nearest to the exact results for the given f64.
+/// NIST's NumAcc3 and NumAcc4 have 1001 numbers each, with certified means of 1000000.2 and 10000000.2 and a standard
+/// deviation of 0.1. The expected values are the exact results for the `f64` inputs, rounded to nearest.
 #[test]
 fn univariate_references_of_nist() {
     let cases = [(1e6, 1_000_000.2, 0.010_000_000_006_984_92), (1e7, 10_000_000.2, 0.010_000_000_111_758_71)];
@@ -72,7 +74,8 @@ fn univariate_references_of_nist() {
     }
 }
 
-/// Norris of NIST: certified slope 1.00211681802045, intercept −0.262323073774029, R² 0.999993745883712.
+/// NIST's Norris dataset has a certified slope of 1.00211681802045, intercept of −0.262323073774029 and R² of
+/// 0.999993745883712.
 #[test]
 fn linear_references_of_nist() {
     let y = [

@@ -1,4 +1,4 @@
-//! From the engine's graph of stages to what is shown of them.
+//! Converts Ballista's execution graph into per-stage progress.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,7 +9,7 @@ use ballista_scheduler::state::execution_stage::{ExecutionStage, TaskInfo};
 
 use super::{Spread, StageState, StageView, words};
 
-/// The stages of a query by their numbers.
+/// Returns the progress of a query's stages, sorted by stage number.
 pub(crate) fn stages(graph: &ExecutionGraphBox) -> Vec<StageView> {
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
     let mut stages: Vec<_> = graph.stages().iter().map(|(number, stage)| view(*number, stage, now_ms)).collect();
@@ -26,7 +26,7 @@ fn view(number: usize, stage: &ExecutionStage, now_ms: u128) -> StageView {
         ExecutionStage::Failed(stage) => (StageState::Stopped, stage.partitions),
     };
     let steps = words::steps(stage.plan());
-    // The shard writer gives a row for each bucket: the rows that it wrote are those that it took.
+    // The shard writer outputs one row per bucket, so report its input rows instead.
     let writes = steps.iter().any(|step| step == words::WRITE);
     let (mut rows, mut times, mut running, mut ages) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for task in stage.task_infos().unwrap_or_default() {
@@ -49,7 +49,7 @@ fn view(number: usize, stage: &ExecutionStage, now_ms: u128) -> StageView {
         does: steps.join("; "),
         state,
         tasks: tasks as u32,
-        // One task may stand for all partitions of its stage.
+        // One task may cover all partitions of its stage.
         tasks_done: if state == StageState::Done { tasks } else { rows.len() } as u32,
         running,
         rows: rows.iter().sum(),
@@ -59,7 +59,7 @@ fn view(number: usize, stage: &ExecutionStage, now_ms: u128) -> StageView {
     }
 }
 
-/// Rows that earlier stages wrote for a task.
+/// Returns the number of rows that earlier stages shuffled to a task.
 fn rows_taken(stage: &ExecutionStage, task: &TaskInfo) -> u64 {
     let inputs = match stage {
         ExecutionStage::Running(stage) => &stage.inputs,
@@ -68,12 +68,12 @@ fn rows_taken(stage: &ExecutionStage, task: &TaskInfo) -> u64 {
     };
     let own = &task.global_input_partition_ids;
     let locations = inputs.values().flat_map(|input| own.iter().filter_map(|at| input.partition_locations.get(at)));
-    // Only their form for the wire tells the rows.
+    // Only the protobuf form of the statistics exposes the row count.
     let stats = locations.flatten().map(|location| location.partition_stats.into());
     stats.filter_map(|stats: PartitionStats| u64::try_from(stats.num_rows).ok()).sum()
 }
 
-/// Rows that a task wrote, if it succeeded.
+/// Returns the number of rows that a task wrote, or 0 if it has not succeeded.
 pub(crate) fn task_rows(status: &task_status::Status) -> u64 {
     match status {
         task_status::Status::Successful(task) => task.partitions.iter().map(|partition| partition.num_rows).sum(),

@@ -1,4 +1,4 @@
-//! What a stage does, in the words of SQL: enough to find its place in the statement.
+//! Stage descriptions in SQL terms, which help users match a stage to a part of their query.
 
 use ballista_core::execution_plans::{ShuffleReaderExec, UnresolvedShuffleExec};
 use datafusion::physical_plan::ExecutionPlan;
@@ -6,15 +6,15 @@ use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::joins::utils::JoinOnRef;
 use datafusion::physical_plan::joins::{HashJoinExec, SortMergeJoinExec};
 
-/// The step of the shard writer.
+/// The label of the shard writer.
 pub(super) const WRITE: &str = "write shards";
 
-/// Columns or keys that a step names.
+/// Maximum number of columns or keys that a label lists.
 const NAMED: usize = 3;
-/// Characters of one of them.
+/// Maximum number of characters per listed column or key.
 const LETTERS: usize = 60;
 
-/// Parts of the names of operators, and what those do; the first that fits counts. Others are not worth a word.
+/// Substrings of operator names and their labels. The first match wins, and operators without a match are omitted.
 const WORDS: &[(&str, &str)] = &[
     ("Shards", WRITE),
     ("CrossJoin", "cross join"),
@@ -29,7 +29,7 @@ const WORDS: &[(&str, &str)] = &[
     ("Unnest", "unnest"),
 ];
 
-/// The steps of a plan in the order in which rows pass them.
+/// Returns the labels of a plan's operators in data flow order.
 pub(super) fn steps(plan: &dyn ExecutionPlan) -> Vec<String> {
     let mut all: Vec<String> = plan.children().into_iter().flat_map(|child| steps(child.as_ref())).collect();
     all.extend(step(plan));
@@ -60,14 +60,14 @@ fn join_keys(plan: &dyn ExecutionPlan) -> Option<JoinOnRef<'_>> {
     hashed.or(plan.downcast_ref::<SortMergeJoinExec>().map(SortMergeJoinExec::on))
 }
 
-/// A verb with the first of some names.
+/// Formats a verb followed by the first few names.
 fn naming(verb: &str, mut names: impl Iterator<Item = String>) -> String {
     let mut shown: Vec<String> = names.by_ref().take(NAMED).map(|name| plain(&name)).collect();
     shown.extend(names.next().map(|_| "…".to_owned()));
     format!("{verb} {}", shown.join(", ")).trim_end().to_owned()
 }
 
-/// A short expression on one line, without the places of its columns: `id@3` is `id`.
+/// Truncates an expression to one short line and removes column indices, so that `id@3` becomes `id`.
 fn plain(expression: &str) -> String {
     let mut parts = expression.split('@');
     let first = parts.next().into_iter();

@@ -3,9 +3,9 @@
 
 use super::ImportError;
 
-/// What every file may allocate.
+/// The base allowance of every file, regardless of its size.
 const BASE_BYTES: usize = 256 << 20;
-/// What a file may allocate for each of its bytes.
+/// The additional allowance per byte of the file.
 const BYTES_PER_FILE_BYTE: usize = 64;
 
 /// The bytes that an import may still allocate. Memory that is freed is not given back, so this also bounds the time.
@@ -26,7 +26,7 @@ impl MemoryBudget {
     pub fn reserve(&mut self, count: usize, bytes: usize) -> Result<(), ImportError> {
         self.remaining = self.remaining.checked_sub(count.saturating_mul(bytes)).ok_or_else(|| {
             let message = format!("the model needs more than {BYTES_PER_FILE_BYTE} times the size of its file in memory");
-            ImportError::new(message, "the file is probably damaged; export the model again")
+            ImportError::new(message, "the file is probably corrupt; export the model again")
         })?;
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! The categories of a column, and the mapping from a library's category codes to the slots of a feature.
+//! The categories of a column, and the mapping from a library's category codes to the category indices (slots) of a
+//! feature.
 
 use std::collections::BTreeSet;
 

@@ -13,11 +13,11 @@ use super::scaling::AffineScaling;
 pub struct Column {
     /// The name of the input column.
     pub input: String,
-    /// The type that it is read as.
+    /// The type that the input column is read as.
     pub data_type: Type,
     /// The preprocessing steps, in order.
     pub changes: Vec<Change>,
-    /// What is appended to the input's name if several features come from that input, such as `=Bath`.
+    /// The suffix that is appended to the input's name if several features come from that input, such as `=Bath`.
     pub suffix: Option<String>,
     /// Whether the file names the column's categories, so that the library takes it as a pandas categorical.
     pub is_pandas_category: bool,
@@ -26,27 +26,27 @@ pub struct Column {
 /// A preprocessing step.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Change {
-    /// Replaces missing values by this one, given as its canonical text.
+    /// Replaces missing values with this value, given as its canonical string.
     Fill(String),
-    /// Treats 0 as missing, and the values that LightGBM does not distinguish from 0.
+    /// Treats 0 as missing, along with the values that LightGBM does not distinguish from 0.
     ZeroIsMissing,
     /// Treats the values in this closed interval as missing.
     MissingBetween(f64, f64),
-    /// Gives 1 for a missing value, else 0.
+    /// Outputs 1 for a missing value and 0 otherwise.
     MissingIndicator,
     /// Shifts and scales.
     Scale(AffineScaling),
-    /// Turns categories into slots, in this order.
+    /// Encodes each category as its index (slot) in this list.
     Slots(Vec<String>),
-    /// Turns categories into numbers.
+    /// Maps categories to numbers with a lookup table.
     Table {
         /// Each category with its number.
         numbers: Vec<(String, f64)>,
-        /// The number of any other category; without one it becomes a missing value.
+        /// The number for an unknown category. If `None`, unknown categories become missing values.
         unseen: Option<f64>,
-        /// The number of a missing value; without one it stays missing.
+        /// The number for a missing value. If `None`, missing values stay missing.
         missing: Option<f64>,
-        /// Whether any other category is an error.
+        /// Whether an unknown category is an error.
         strict: bool,
     },
 }
@@ -97,14 +97,14 @@ impl Column {
         }
     }
 
-    /// Checks that each step gets values that it can take, and that its parameters can be stored.
+    /// Checks that each step accepts the type of its input, and that its parameters can be stored.
     ///
     /// # Errors
-    /// Text is used as a number, a step follows slots, or a parameter is not finite.
+    /// Returns an error if a string is used as a number, a step follows `Slots`, or a parameter is not finite.
     pub fn validate(&self) -> Result<(), ImportError> {
         let mut is_text = self.data_type == Type::Text;
         let text_as_number = || {
-            let message = format!("the model uses the text column `{}` as a number", self.input);
+            let message = format!("the model uses the string column `{}` as a number", self.input);
             ImportError::new(message, "encode the column in the pipeline, or convert it to numbers before training")
         };
         for (at, change) in self.changes.iter().enumerate() {
@@ -127,7 +127,7 @@ impl Column {
     }
 }
 
-/// Features in the form of a pipeline.
+/// Features that were lowered to the row operations of a pipeline.
 pub struct Lowered {
     /// The input columns with their types, sorted by name.
     pub inputs: Vec<(String, Type)>,
@@ -150,7 +150,7 @@ pub fn lower(columns: &[Column]) -> Result<Lowered, ImportError> {
             if !(data_type.is_number() && column.data_type.is_number()) {
                 let (name, first, second) = (&column.input, data_type.name(), column.data_type.name());
                 let message = format!("the model reads column `{name}` both as {first} and as {second}");
-                return Err(ImportError::new(message, "give each use its own copy of the column, and train again"));
+                return Err(ImportError::new(message, "give each use its own copy of the column, and retrain the model"));
             }
             *data_type = Type::Float64;
         }
@@ -163,7 +163,7 @@ pub fn lower(columns: &[Column]) -> Result<Lowered, ImportError> {
         let in_place = uses == 1 || (column.changes.is_empty() && unchanged.insert(&column.input));
         let name = if in_place { column.input.clone() } else { reserve_name(column.derived_name(), &mut taken) };
         let mut source = &column.input;
-        // Only these steps can write to another column than they read.
+        // Only these steps can write to a different column than they read, so the others need a copy.
         if !in_place && !matches!(column.changes.first(), Some(Change::Table { .. } | Change::MissingIndicator)) {
             out.ops.push(copy_column(source, &name, data_type));
             source = &name;

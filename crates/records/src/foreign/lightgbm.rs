@@ -1,6 +1,8 @@
-//! Models of LightGBM, as `save_model` writes them: text, a `key=value` a line, a block a tree. Numbers are f64 throughout.
-//! A feature says what a missing value is: none (NaN counts as 0), 0 and NaN, or NaN. Of categories those of a split's set go
-//! left; all others, and missing ones, go right.
+//! Imports LightGBM models in the text format of `save_model`: `key=value` lines, with one block per tree.
+//!
+//! All numbers are f64. Each numeric split has a missing type: none (NaN is treated as 0), zero (0 and NaN are
+//! missing), or NaN. In a categorical split, the categories in the set go left, and other or missing categories go
+//! right.
 
 mod pandas;
 
@@ -19,38 +21,38 @@ use super::nodes::{self, Node, Rule, Split};
 use super::validation::{check_feature_count, check_output_count};
 use super::{Format, ImportError, Said, Trained};
 
-pub const TEXT: Format = Format { name: "LightGBM's `.txt`", is: |bytes| bytes.trim_ascii_start().starts_with(b"tree"), read };
+pub const TEXT: Format = Format { name: "LightGBM `.txt`", is: |bytes| bytes.trim_ascii_start().starts_with(b"tree"), read };
 
-/// Bits of `decision_type`.
+/// Flags in the low bits of `decision_type`.
 const CATEGORIES: u8 = 1;
 const DEFAULT_LEFT: u8 = 2;
-/// What a missing value is, in the two bits above.
+/// Values of the missing type, which occupies the next two bits of `decision_type`.
 const ZERO: u8 = 1;
 const NAN: u8 = 2;
 /// The number of 32-bit words that hold a bit for every possible category code.
 const MAX_WORDS: usize = 1 << 26;
 
-/// Lines `key=value`.
+/// The `key=value` lines of one block.
 #[derive(Default)]
 struct Lines<'a>(BTreeMap<&'a str, &'a str>);
 
 impl<'a> Lines<'a> {
     fn text(&self, key: &str) -> Result<&'a str, ImportError> {
-        self.0.get(key).copied().ok_or_else(|| ImportError::damaged(format!("`{key}` is not there")))
+        self.0.get(key).copied().ok_or_else(|| ImportError::damaged(format!("missing key `{key}`")))
     }
 
-    /// Numbers with spaces between them; none where the line is not there.
+    /// Parses a space-separated list. Returns an empty list if the key is missing.
     fn all<T: std::str::FromStr>(&self, key: &str) -> Result<Vec<T>, ImportError> {
-        let read = |text: &str| text.parse().map_err(|_| ImportError::damaged(format!("`{text}` in `{key}` is no number")));
+        let read = |text: &str| text.parse().map_err(|_| ImportError::damaged(format!("invalid number `{text}` in `{key}`")));
         self.0.get(key).copied().unwrap_or_default().split_whitespace().map(read).collect()
     }
 
     fn number<T: std::str::FromStr + Copy>(&self, key: &str) -> Result<T, ImportError> {
-        self.all(key)?.first().copied().ok_or_else(|| ImportError::damaged(format!("`{key}` is not there")))
+        self.all(key)?.first().copied().ok_or_else(|| ImportError::damaged(format!("missing key `{key}`")))
     }
 }
 
-/// A tree's block.
+/// The arrays that describe one tree.
 struct Nodes {
     feature: Vec<u32>,
     threshold: Vec<f64>,
@@ -61,17 +63,17 @@ struct Nodes {
     rows: Vec<u64>,
     value: Vec<f64>,
     leaf_rows: Vec<u64>,
-    /// Where the sets of categories begin among the words.
+    /// The offset of each category set in `words`.
     bounds: Vec<usize>,
-    /// Bits of the sets: 32 codes a word.
+    /// The category sets as bitsets, with 32 codes per word.
     words: Vec<u32>,
 }
 
 impl Nodes {
     fn read(lines: &Lines<'_>) -> Result<Self, ImportError> {
         if lines.0.get("is_linear").is_some_and(|is| *is != "0") {
-            let hint = "train it without `linear_tree`, or keep it in LightGBM";
-            return Err(ImportError::new("the leaves of the trees are linear models, which have no place here", hint));
+            let hint = "retrain without `linear_tree`, or score the model with LightGBM";
+            return Err(ImportError::new("trees with linear models in their leaves are not supported", hint));
         }
         let out = Self {
             feature: lines.all("split_feature")?,
@@ -89,7 +91,7 @@ impl Nodes {
         let splits = out.feature.len();
         let lists = [out.threshold.len(), out.decision.len(), out.left.len(), out.right.len(), out.value.len().wrapping_sub(1)];
         if lists.iter().any(|length| *length != splits) {
-            return Err(ImportError::damaged("the lists of a tree differ in length"));
+            return Err(ImportError::damaged("the arrays of a tree have different lengths"));
         }
         // Each categorical split has its own set, so the sets cannot be larger than the file allows.
         let mut used = BTreeSet::new();
@@ -105,7 +107,7 @@ impl Nodes {
         Ok(out)
     }
 
-    /// Codes in the set of a split by categories.
+    /// Returns the category codes in the set of a categorical split.
     fn set(&self, split: usize) -> Vec<u32> {
         let number = self.threshold[split] as usize;
         let words = self.bounds.get(number).zip(self.bounds.get(number + 1)).and_then(|(a, b)| self.words.get(*a..*b));
@@ -120,15 +122,15 @@ impl Nodes {
         self.decision[split] & CATEGORIES != 0
     }
 
-    /// What a missing value is for a split by numbers.
+    /// Returns the missing type of a numeric split.
     fn missing(&self, split: usize) -> u8 {
         self.decision[split] >> 2 & 3
     }
 
-    /// The tree with its leaves multiplied by a factor.
+    /// Builds the tree, with its leaf values multiplied by `factor`.
     fn tree(&self, factor: f64, categories: &[Option<CategoryList>]) -> Result<Tree, ImportError> {
         let splits = self.feature.len();
-        // Splits first, then leaves: a child below 0 is the leaf `!child`.
+        // Number the splits first and then the leaves. A negative child refers to the leaf `!child`.
         let place = |child: i64| if child < 0 { splits + !child as usize } else { child as usize };
         let mut is_visited = vec![false; splits];
         nodes::tree(0, 2 * splits + 1, |id| {
@@ -156,7 +158,7 @@ impl Nodes {
     }
 }
 
-/// How an objective predicts: `binary sigmoid:1`.
+/// Parses an objective, such as `binary sigmoid:1`, into its task, link function and sigmoid coefficient.
 fn objective(text: &str) -> Option<(Task, Link, f64)> {
     let mut words = text.split_whitespace();
     let name = words.next()?;
@@ -178,11 +180,11 @@ fn objective(text: &str) -> Option<(Task, Link, f64)> {
 }
 
 fn read(bytes: &[u8], said: &Said) -> Result<Trained, ImportError> {
-    let text = std::str::from_utf8(bytes).map_err(|_| ImportError::damaged("it is no UTF-8"))?;
+    let text = std::str::from_utf8(bytes).map_err(|_| ImportError::damaged("invalid UTF-8"))?;
     let (mut head, mut blocks, mut rest) = (Lines::default(), Vec::new(), Lines::default());
     let mut is_average = false;
     let (body, after) =
-        text.split_once("end of trees").ok_or_else(|| ImportError::damaged("the end of the trees is not there"))?;
+        text.split_once("end of trees").ok_or_else(|| ImportError::damaged("the `end of trees` marker is missing"))?;
     for line in body.lines().map(str::trim) {
         match line.split_once('=') {
             Some(("Tree", _)) => blocks.push(Lines::default()),
@@ -191,20 +193,20 @@ fn read(bytes: &[u8], said: &Said) -> Result<Trained, ImportError> {
         }
     }
     for line in after.lines() {
-        // `[key: value]` of the parameters, and one line of categories.
+        // The trailer has parameters in the form `[key: value]`, and one `pandas_categorical` line.
         let setting =
             line.trim().strip_prefix('[').and_then(|line| line.strip_suffix(']')).and_then(|line| line.split_once(": "));
         rest.0.extend(setting.or_else(|| line.split_once(':').filter(|(key, _)| *key == "pandas_categorical")));
     }
     let own = head.0.get("objective").copied().unwrap_or("custom");
     let Some((task, link, steepness)) = objective(own) else {
-        let hint = "models of LightGBM's own objectives can be imported; what another one makes of a score is not in the file";
-        return Err(ImportError::new(format!("the objective `{own}` is not known here"), hint));
+        let hint = "only LightGBM's built-in objectives can be imported, because the file does not contain the link function of a custom one";
+        return Err(ImportError::new(format!("unsupported objective `{own}`"), hint));
     };
     let outputs = check_output_count(head.number("num_tree_per_iteration")?)?;
     let names: Vec<String> = head.text("feature_names")?.split(' ').map(str::to_owned).collect();
     if check_feature_count(names.len())? - 1 != head.number::<usize>("max_feature_idx")? {
-        return Err(ImportError::damaged("the names of the features are not as many as it says"));
+        return Err(ImportError::damaged("the number of feature names does not match `max_feature_idx`"));
     }
     let inputs = said.names(names)?;
     let listed_trees = head.all::<usize>("tree_sizes")?.len();
@@ -219,7 +221,7 @@ fn read(bytes: &[u8], said: &Said) -> Result<Trained, ImportError> {
         let stored = pandas_lists.remove(&j);
         let is_pandas_category = stored.is_some();
         let list = match (said.category_list(&name), stored) {
-            // The stored list knows the type of the categories, which the command line does not.
+            // Prefer the stored list, because it has the data type of the categories and the command line does not.
             (Some(given), Some(stored)) if given.names == stored.names => Some(stored),
             (given, stored) => given.or(stored),
         };
@@ -246,7 +248,7 @@ fn read(bytes: &[u8], said: &Said) -> Result<Trained, ImportError> {
     Ok(Trained { library, inputs, columns, model: Model::Trees(model), classes: Vec::new(), notes })
 }
 
-/// How the trees split one column.
+/// The ways in which the trees split one column.
 #[derive(Clone, Default)]
 struct ColumnUsage {
     /// The codes in its categorical splits, if it has any such split.
@@ -262,7 +264,7 @@ fn collect_usage(names: &[String], blocks: &[Nodes]) -> Result<Vec<ColumnUsage>,
     for (block, split) in blocks.iter().flat_map(|block| (0..block.feature.len()).map(move |split| (block, split))) {
         let j = block.feature[split] as usize;
         let Some(usage) = all.get_mut(j) else {
-            return Err(ImportError::damaged(format!("a tree splits by feature {j}, and there are {}", names.len())));
+            return Err(ImportError::damaged(format!("a tree splits on feature {j}, but the model has {} features", names.len())));
         };
         if block.is_of_categories(split) {
             usage.codes.get_or_insert_default().extend(block.set(split));
@@ -273,13 +275,13 @@ fn collect_usage(names: &[String], blocks: &[Nodes]) -> Result<Vec<ColumnUsage>,
             usage.has_fractions |= (doubled - doubled.round()).abs() > 1e-6;
         }
         if usage.by_number && usage.codes.is_some() {
-            return Err(ImportError::damaged(format!("column `{}` is split by categories and by numbers", names[j])));
+            return Err(ImportError::damaged(format!("column `{}` has both categorical and numeric splits", names[j])));
         }
     }
     Ok(all)
 }
 
-/// Returns the pandas categories by column number, and a note for each column that is not certain.
+/// Returns the pandas categories by column index, and a warning for each uncertain assignment.
 fn read_pandas_lists(
     names: &[String],
     usage: &[ColumnUsage],
@@ -289,7 +291,7 @@ fn read_pandas_lists(
 ) -> Result<(BTreeMap<usize, CategoryList>, Vec<String>), ImportError> {
     let text = rest.0.get("pandas_categorical").map_or("null", |text| text.trim());
     let lists: Option<Vec<Vec<serde_json::Value>>> =
-        serde_json::from_str(text).map_err(|e| ImportError::damaged(format!("the categories of pandas: {e}")))?;
+        serde_json::from_str(text).map_err(|e| ImportError::damaged(format!("invalid `pandas_categorical`: {e}")))?;
     let lists: Vec<CategoryList> = lists.iter().flatten().map(|values| CategoryList::from_json(values)).collect();
     let declared = rest.0.get("categorical_feature").copied().unwrap_or_default().split(',');
     let declared: BTreeSet<usize> = declared.filter_map(|number| number.trim().parse().ok()).collect();

@@ -1,5 +1,8 @@
-//! Models that other libraries trained, as models of this one: listed, scored, explained and measured like its own. A format is
-//! one file and one line here. What a file cannot say (names of classes, of columns without any) is said beside it.
+//! Model import from XGBoost, LightGBM, scikit-learn and ONNX.
+//!
+//! An imported model is listed, scored, explained and evaluated like a model that Sheaf trained. Each format is one
+//! module and one entry in `FORMATS`. [`ImportOptions`] supplies what a file may not contain, such as column and class
+//! names.
 
 mod budget;
 mod categories;
@@ -38,42 +41,42 @@ use crate::job_result::JobResult;
 pub use crate::model_origin::Origin;
 use crate::registry::Record;
 
-/// The one table of a model that was trained elsewhere.
+/// The name of an imported model's only input table.
 pub const TABLE: &str = "rows";
-/// What the target is called unless somebody says it.
+/// The default name of the target column.
 const TARGET: &str = "target";
 /// The probability from which a forest predicts the positive class. scikit-learn gives a tied vote to the negative class, and
 /// the margin covers the rounding errors of adding up the votes.
 const MAJORITY: f64 = 0.5 + 1e-12;
 
-/// A format that is read.
+/// A supported model file format.
 struct Format {
-    /// What people call it.
+    /// The display name.
     name: &'static str,
-    /// Whether a file is one, by how it begins.
+    /// Detects the format from the first bytes of a file.
     is: fn(&[u8]) -> bool,
     read: fn(&[u8], &Said) -> Result<Trained, ImportError>,
 }
 
 const FORMATS: &[Format] = &[sklearn::JSON, xgboost::JSON, xgboost::UBJSON, lightgbm::TEXT, onnx::FILE];
 
-/// Files that people have of their models and that cannot be read: how they begin, what they are, and what to do.
+/// Common model formats that cannot be imported, each with its magic bytes, a description and a hint.
 #[rustfmt::skip]
 const OTHERS: &[(&[u8], &str, &str)] = &[
-    (b"\x80", "a pickle, which only Python can open", "write the model with its library: `save_model(\"model.json\")` (XGBoost), `booster_.save_model(\"model.txt\")` (LightGBM), or as ONNX with skl2onnx (scikit-learn)"),
-    (b"CBM1", "a model of CatBoost", "write it as ONNX: `save_model(\"model.onnx\", format=\"onnx\")`"),
-    (b"PK", "an archive", "import the model's own file: `.json`, `.ubj`, `.txt` or `.onnx`"),
-    (b"\x89HDF", "an HDF5 file", "write the model as ONNX; trees and linear models can be imported"),
-    (b"binf", "a model of XGBoost in its old binary format", "load it in XGBoost before version 3.1 and write it by `save_model(\"model.json\")`"),
+    (b"\x80", "a pickle, which only Python can open", "save the model in its library's own format: `save_model(\"model.json\")` (XGBoost), `booster_.save_model(\"model.txt\")` (LightGBM), or as ONNX with skl2onnx (scikit-learn)"),
+    (b"CBM1", "a CatBoost model", "export it to ONNX: `save_model(\"model.onnx\", format=\"onnx\")`"),
+    (b"PK", "an archive", "import the model file itself: `.json`, `.ubj`, `.txt` or `.onnx`"),
+    (b"\x89HDF", "an HDF5 file", "export the model to ONNX; tree ensembles and linear models can be imported"),
+    (b"binf", "an XGBoost model in the legacy binary format", "load it in an XGBoost version before 3.1 and save it with `save_model(\"model.json\")`"),
 ];
 
-/// Why a file cannot become a model.
+/// An error that prevents a file from being imported.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ImportError {
-    /// What is wrong.
+    /// The problem.
     pub message: String,
-    /// What to do.
+    /// The suggested fix.
     pub hint: String,
 }
 
@@ -83,28 +86,28 @@ impl ImportError {
     }
 
     fn damaged(what: impl std::fmt::Display) -> Self {
-        Self::new(format!("the file is damaged or cut off: {what}"), "write it anew, and compare sizes if it was copied")
+        Self::new(format!("the file is corrupt or truncated: {what}"), "export the model again; if the file was copied, compare its size with the original")
     }
 }
 
-/// What is said beside a file.
+/// Metadata that the user supplies in addition to the model file.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Said {
-    /// Names of the columns in the model's order; none: as the file has them.
+    /// The column names in the model's order. If empty, the names in the file are used.
     pub columns: Vec<String>,
-    /// What the model predicts.
+    /// The name of the target column.
     pub target: Option<String>,
-    /// Classes in the order of their numbers.
+    /// The class labels in the order of their indices.
     pub classes: Vec<String>,
-    /// Of columns that the model knows by codes from 0: the categories in their order.
+    /// The categories of each column that the model reads as integer codes, in code order starting at 0.
     pub categories: BTreeMap<String, Vec<String>>,
-    /// The type of those categories, for columns that are not text.
+    /// The data type of those categories, for columns that are not strings.
     pub category_types: BTreeMap<String, Type>,
     /// The number that an XGBoost model treats as a missing value, besides NaN.
     pub missing: Option<f64>,
 }
 
-/// The file of `--metadata`.
+/// The JSON file that `--metadata` names.
 #[derive(Deserialize, Default)]
 #[serde(default, deny_unknown_fields)]
 struct MetadataFile {
@@ -119,7 +122,7 @@ impl Said {
     /// # Errors
     /// The text is not such an object.
     pub fn from_json(bytes: &[u8]) -> Result<Self, ImportError> {
-        let example = r#"write an object such as {"columns": ["age", "town"], "categories": {"town": ["Bath", "York"]}}"#;
+        let example = r#"expected an object such as {"columns": ["age", "town"], "categories": {"town": ["Bath", "York"]}}"#;
         let file: MetadataFile = serde_json::from_slice(bytes).map_err(|e| ImportError::new(e.to_string(), example))?;
         let classes = file.classes.iter().map(categories::canonical_text).collect();
         let mut said = Self { columns: file.columns, classes, ..Self::default() };
@@ -145,23 +148,24 @@ impl Said {
         }
     }
 
-    /// Names of so many features.
+    /// Returns the feature names: the user's if any were given, otherwise `from_file`. Checks their number and
+    /// uniqueness.
     fn names(&self, own: Vec<String>) -> Result<Vec<String>, ImportError> {
         let names = match self.columns.len() {
             0 => own,
             said if said == own.len() => self.columns.clone(),
             said => {
                 return Err(ImportError::new(
-                    format!("the model has {} features, and {said} columns are named", own.len()),
-                    "name the columns that it was trained on, in their order",
+                    format!("the model has {} features, but {said} column names were given", own.len()),
+                    "list the columns that the model was trained on, in order",
                 ));
             }
         };
         match find_duplicate(&names) {
             None => Ok(names),
             Some(name) => {
-                let hint = "name the columns in the model's order by `--columns`, each once";
-                Err(ImportError::new(format!("two features of the model are called `{name}`"), hint))
+                let hint = "use `--columns` to give each column a unique name, in the model's order";
+                Err(ImportError::new(format!("duplicate feature name `{name}` in the model"), hint))
             }
         }
     }
@@ -172,43 +176,43 @@ fn find_duplicate(names: &[String]) -> Option<&String> {
     names.iter().find(|name| !seen.insert(*name))
 }
 
-/// What a file holds.
+/// The contents of a model file.
 struct Trained {
-    /// Which program wrote it, as far as that is known.
+    /// The library that wrote the file, with its version if known.
     library: String,
     /// The input columns in the order that the library takes them, including those that no feature reads.
     inputs: Vec<String>,
-    /// Where each feature of the model comes from, in their order.
+    /// The source column and transformations of each feature, in feature order.
     columns: Vec<Column>,
     model: Model,
-    /// Names of the classes, if the file has them.
+    /// The class labels, if the file has them.
     classes: Vec<String>,
-    /// What somebody should know.
+    /// Warnings for the user.
     notes: Vec<String>,
 }
 
-/// A model that was trained elsewhere.
+/// A model that was trained by another library and converted to Sheaf's format.
 #[derive(Debug, Clone)]
 pub struct Imported {
     /// The library with its version.
     pub library: String,
-    /// The model.
+    /// The converted model.
     pub artifact: Artifact,
-    /// Its one table and the target: what stands for the job that a model of this program has.
+    /// A placeholder for the training job, which has only the input table and the target.
     pub job: Job,
     /// The input columns in the order that the library takes them.
     pub inputs: Vec<String>,
     /// The values of each input column that are worth testing.
     pub probe_values: BTreeMap<String, ProbeValues>,
-    /// What somebody should know.
+    /// Warnings for the user.
     pub notes: Vec<String>,
 }
 
 impl Imported {
-    /// What the registry keeps: `document` is the artifact's, `now` an RFC 3339 time.
+    /// Builds the registry record. `document` is the hash of the stored artifact, and `now` is an RFC 3339 time.
     ///
     /// # Errors
-    /// The model cannot be hashed.
+    /// Returns an error if the model cannot be hashed.
     pub fn record(&self, origin: Origin, document: String, now: String) -> Result<Record, Fault> {
         let Artifact { pipeline, model, .. } = &self.artifact;
         let (intercept, coefficients) = model.kind().raw_coefficients(&pipeline.schema).unzip();
@@ -239,10 +243,11 @@ impl Imported {
     }
 }
 
-/// Reads the file of another library.
+/// Imports a model file that another library wrote.
 ///
 /// # Errors
-/// It is of no format that is known, holds what has no place here, or does not go with what is said.
+/// Returns an error if the format is unknown, the model uses an unsupported feature, or `options` does not match the
+/// model.
 pub fn import(bytes: &[u8], name: &str, said: &Said) -> Result<Imported, ImportError> {
     let Some(format) = FORMATS.iter().find(|format| (format.is)(bytes)) else { return Err(unknown(bytes)) };
     let mut trained = (format.read)(bytes, said)?;
@@ -285,7 +290,7 @@ pub fn import(bytes: &[u8], name: &str, said: &Said) -> Result<Imported, ImportE
 fn check_options(trained: &Trained, said: &Said) -> Result<(), ImportError> {
     for (column, names) in &said.categories {
         if !trained.inputs.contains(column) {
-            let hint = format!("it has {}", trained.inputs.join(", "));
+            let hint = format!("the model's columns are {}", trained.inputs.join(", "));
             return Err(ImportError::new(format!("the model has no column `{column}`"), hint));
         }
         if let Some(name) = find_duplicate(names) {
@@ -295,29 +300,29 @@ fn check_options(trained: &Trained, said: &Said) -> Result<(), ImportError> {
     }
     if said.missing.is_some() && !trained.library.starts_with("XGBoost") {
         let message = format!("`--missing` applies only to XGBoost, but this model is from {}", trained.library);
-        return Err(ImportError::new(message, "leave `--missing` out"));
+        return Err(ImportError::new(message, "remove `--missing`"));
     }
     Ok(())
 }
 
 fn unknown(bytes: &[u8]) -> ImportError {
     match OTHERS.iter().find(|(begin, ..)| bytes.starts_with(begin)) {
-        Some((_, what, hint)) => ImportError::new(format!("this is {what}"), *hint),
+        Some((_, what, hint)) => ImportError::new(format!("cannot import the file: it is {what}"), *hint),
         None => {
             let known: Vec<&str> = FORMATS.iter().map(|format| format.name).collect();
-            ImportError::new("this is no model of a known format", format!("what can be imported: {}", known.join(", ")))
+            ImportError::new("unrecognized model format", format!("supported formats: {}", known.join(", ")))
         }
     }
 }
 
-/// The target with its classes, as far as anything is known of it.
+/// Returns the target and its classes, or `None` if the model is not a classifier and no target name was given.
 fn target(trained: &Trained, said: &Said) -> Result<Option<TargetSpec>, ImportError> {
     let column = said.target.clone();
     let count = match &trained.model {
         model if !matches!(model.task(), Task::Binary | Task::Multiclass) => {
             if !said.classes.is_empty() {
                 let task = model.task().name();
-                return Err(ImportError::new(format!("the model's task is {task}: it has no classes"), "leave `--classes` out"));
+                return Err(ImportError::new(format!("the model has no classes because its task is {task}"), "remove `--classes`"));
             }
             let of = |column| TargetSpec { column, data_type: Type::Float64, kind: TargetKind::Number };
             return Ok(column.map(of));
@@ -333,13 +338,13 @@ fn target(trained: &Trained, said: &Said) -> Result<Option<TargetSpec>, ImportEr
     };
     let named = classes.len();
     if named != count {
-        let hint = "name all in the order of their numbers, the negative one of two first";
-        return Err(ImportError::new(format!("the model has {count} classes, and {named} are named"), hint));
+        let hint = "list every class in index order; for a binary model, the negative class comes first";
+        return Err(ImportError::new(format!("the model has {count} classes, but {named} class names were given"), hint));
     }
     if let Some(class) = find_duplicate(&classes) {
         return Err(ImportError::new(format!("duplicate class `{class}`"), "name each class once with `--classes`"));
     }
-    // A label such as `007` is text: as a number it would be predicted as `7`.
+    // A label such as `007` must stay a string. As an integer it would be predicted as `7`.
     let is_integer = |class: &String| class.parse::<i64>().is_ok_and(|number| number.to_string() == *class);
     let data_type = if classes.iter().all(is_integer) {
         Type::Int(64)

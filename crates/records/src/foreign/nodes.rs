@@ -1,4 +1,4 @@
-//! Trees from nodes in whatever order a file has them.
+//! Builds trees in Sheaf's layout from nodes that a file may list in any order.
 
 use std::collections::VecDeque;
 
@@ -6,59 +6,59 @@ use sheaf_learn::trees::tree::Tree;
 
 use super::ImportError;
 
-/// A node of a file's tree.
+/// A tree node as read from a file.
 pub enum Node {
-    /// Where a row ends.
+    /// A leaf node.
     Leaf {
-        /// What it adds to the score.
+        /// The value that the leaf adds to the score.
         value: f64,
-        /// Weight of the training rows that came here.
+        /// The total weight of the training rows that reached the leaf.
         cover: f64,
-        /// Their number, if it is known.
+        /// The number of those rows, or 0 if it is unknown.
         rows: u64,
     },
-    /// Where rows part.
+    /// An internal node.
     Split(Split),
 }
 
-/// Where rows part.
+/// An internal node of a tree.
 pub struct Split {
-    /// Number of the feature.
+    /// The index of the feature.
     pub feature: u32,
-    /// Which rows go left.
+    /// The condition under which a row goes left.
     pub rule: Rule,
-    /// Whether rows without a value do; of categories also those that the model does not know.
+    /// Whether missing values go left. In a categorical split, this also applies to unknown categories.
     pub missing_left: bool,
-    /// The node on the left.
+    /// The ID of the left child.
     pub left: usize,
-    /// The node on the right.
+    /// The ID of the right child.
     pub right: usize,
-    /// What the split gained.
+    /// The gain of the split.
     pub gain: f64,
-    /// Weight of the training rows that came here.
+    /// The total weight of the training rows that reached the node.
     pub cover: f64,
 }
 
-/// Which rows go left.
+/// The condition under which a row goes to the left child.
 pub enum Rule {
-    /// Those with this number at most.
+    /// The value is at most this threshold.
     AtMost(f64),
-    /// Those with one of these categories, ascending.
+    /// The category is one of these indices, which are in ascending order.
     Among(Vec<u32>),
 }
 
-/// The tree below node `root`, of at most `count` nodes.
+/// Builds the tree rooted at `root`, which has at most `count` nodes. `node` reads a node by its ID.
 ///
 /// # Errors
-/// Nodes lead to each other in a circle, or one cannot be read.
+/// Returns an error if the nodes form a cycle or a node cannot be read.
 pub fn tree(root: usize, count: usize, mut node: impl FnMut(usize) -> Result<Node, ImportError>) -> Result<Tree, ImportError> {
     let (mut out, mut met) = (Tree::default(), 0);
-    // Level by level: children stand behind their parents.
+    // Traverse breadth-first, so that children are stored after their parents.
     let mut due = VecDeque::from([(root, None)]);
     while let Some((id, parent)) = due.pop_front() {
         met += 1;
         if met > count {
-            return Err(ImportError::damaged("the nodes of a tree lead back to it"));
+            return Err(ImportError::damaged("the nodes of a tree form a cycle"));
         }
         let place = match node(id)? {
             Node::Leaf { value, cover, rows } => {
@@ -97,7 +97,7 @@ pub fn tree(root: usize, count: usize, mut node: impl FnMut(usize) -> Result<Nod
     Ok(out)
 }
 
-/// Limits a gain or cover, which no prediction depends on, so that sums of them are finite and can be stored.
+/// Clamps a gain or cover, so that their sums are finite and can be stored. Predictions do not depend on these values.
 fn clean_statistic(value: f64) -> f64 {
     if value.is_nan() { 0.0 } else { value.clamp(f64::from(f32::MIN), f64::from(f32::MAX)) }
 }
@@ -105,11 +105,12 @@ fn clean_statistic(value: f64) -> f64 {
 /// The number of empty trees that may be added beyond one for each real tree.
 const MAX_PADDING: usize = 1 << 16;
 
-/// Trees of several outputs, each with its number, in the order of a model: one for each output in turn. Those of one output
-/// keep their order; where one has fewer, trees that add nothing stand in.
+/// Interleaves `(output, tree)` pairs into rounds that have one tree per output.
+///
+/// The trees of each output keep their order. An output with fewer trees is padded with trees that predict 0.
 ///
 /// # Errors
-/// A tree belongs to no output, or nearly all trees belong to a few of many outputs.
+/// Returns an error if an output index is out of range, or if the padding would be excessive.
 pub fn in_turn(trees: Vec<(usize, Tree)>, outputs: usize) -> Result<Vec<Tree>, ImportError> {
     let count = trees.len();
     let mut own = vec![VecDeque::new(); outputs];
@@ -145,7 +146,7 @@ mod tests {
 
     #[test]
     fn nodes_in_any_order_make_a_sound_tree() {
-        // 4 → (0 → (3, 1), 2)
+        // Node 4 is the root, with children 0 and 2. Node 0 has children 3 and 1.
         let node = |id| {
             Ok(if id == 4 {
                 split(0, 2)

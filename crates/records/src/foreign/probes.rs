@@ -1,5 +1,7 @@
-//! The values of each input column at which an imported model changes its prediction. The Python package builds probe rows
-//! from them, and compares the import's predictions for these rows with those of the original object.
+//! Probe values: the values of each input column at which an imported model changes its prediction.
+//!
+//! The Python package builds test rows from them, and compares the imported model's predictions with those of the
+//! original object.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +17,7 @@ const MAX_THRESHOLDS: usize = 256;
 /// The values of one input column that are worth testing.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct ProbeValues {
-    /// The canonical texts of its categories. Those that stand for codes come first, in the order of the codes.
+    /// The canonical strings of the column's categories. Categories that are mapped to codes come first, in code order.
     pub categories: Vec<String>,
     /// Whether the library takes the column as a pandas categorical with these categories.
     pub is_pandas_category: bool,
@@ -42,7 +44,7 @@ pub(super) fn collect(columns: &[Column], model: &Model) -> BTreeMap<String, Pro
         let values = out.entry(column.input.clone()).or_default();
         values.is_pandas_category |= column.is_pandas_category;
         let names: Vec<&String> = match column.changes.as_slice() {
-            // The fill value is the slot of missing values, which rows do not hold.
+            // The fill value is a placeholder for missing values and never occurs in real rows.
             [Change::Fill(missing), Change::Slots(names)] => names.iter().filter(|name| *name != missing).collect(),
             [Change::Slots(names)] => names.iter().collect(),
             [Change::Table { numbers, .. }, ..] => numbers.iter().map(|(name, _)| name).collect(),

@@ -1,8 +1,8 @@
-//! Scalers in front of a model, and how they are folded into the thresholds of trees.
+//! Feature scalers that precede a model, and their folding into the split thresholds of trees.
 //!
 //! Trees compare stored values and never apply the shift and scale of a schema. A scaler is monotonic even with its
-//! rounding errors, so a split on a scaled value is a split on the raw value. Bisection finds the raw threshold, and every
-//! row then takes exactly the branch that it takes in the library.
+//! rounding errors, so a split on a scaled value is a split on the raw value. Bisection finds the raw threshold, and
+//! every row then takes exactly the branch that it takes in the original library.
 
 use sheaf_learn::trees::model::TreeModel;
 
@@ -45,8 +45,9 @@ pub fn round_to_f32(x: f64) -> f64 {
 /// Trees clamp their inputs to the range of f32.
 const LARGEST_INPUT: f64 = f32::MAX as f64;
 
-/// Removes the trailing scalers of each feature, and rewrites the splits to compare the unscaled values. The trees must be
-/// sound for these columns.
+/// Removes the trailing scalers of each feature, and rewrites the splits to compare the unscaled values.
+///
+/// The trees must already have been validated against these columns.
 pub fn fold_into_thresholds(columns: &mut [Column], model: &mut TreeModel) {
     let single = model.single;
     let chains: Vec<Vec<AffineOrFill>> = columns.iter_mut().map(take_trailing_scalers).collect();
@@ -59,7 +60,7 @@ pub fn fold_into_thresholds(columns: &mut [Column], model: &mut TreeModel) {
                 let x = chain.iter().fold(x, |x, step| step.apply(x));
                 if single { round_to_f32(x) } else { x }
             };
-            // An imputer behind the scaler decides where missing values go.
+            // An imputer after the scaler determines where missing values go.
             let imputed = transform(f64::NAN);
             if !imputed.is_nan() {
                 tree.missing_left[split] = imputed <= threshold;
@@ -92,7 +93,7 @@ impl AffineOrFill {
     }
 }
 
-/// Takes the longest run of scalers and numeric imputers that begins with a scaler and ends the column's changes.
+/// Removes and returns the longest trailing run of scalers and numeric imputers that begins with a scaler.
 fn take_trailing_scalers(column: &mut Column) -> Vec<AffineOrFill> {
     let foldable = |change: &Change| match change {
         Change::Scale(scaling) => Some(AffineOrFill::Affine(*scaling)),

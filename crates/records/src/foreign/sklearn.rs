@@ -1,8 +1,10 @@
-//! scikit-learn models in the JSON form that `sheaf.import_model` writes (`python/sheaf/_sklearn_export.py`).
+//! Imports scikit-learn models from the JSON format that `sheaf.import_model` writes
+//! (`python/sheaf/_sklearn_export.py`).
 //!
-//! scikit-learn has no file format of its own, and ONNX loses the precision of f64, some link functions, categorical splits
-//! and the direction of missing values. This form keeps them. It only passes from the Python package to the program, and is
-//! never stored. The last step of a pipeline may be a model of XGBoost or LightGBM, which is embedded as text.
+//! scikit-learn has no file format of its own, and ONNX loses f64 precision, some link functions, categorical splits
+//! and the direction of missing values. This format preserves them. It is only passed from the Python package to the
+//! `sheaf` binary, and is never stored. The last step of a pipeline may be an XGBoost or LightGBM model, which is
+//! embedded as a string.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +30,7 @@ pub const JSON: Format = Format {
     read,
 };
 
-/// The version of the form that this program reads.
+/// The version of the format that this release reads.
 const VERSION: u32 = 1;
 
 #[derive(Deserialize)]
@@ -83,7 +85,7 @@ struct TreeSpec {
     gain: Vec<f64>,
     cover: Vec<f64>,
     rows: Vec<u64>,
-    /// The slots that go left, for each node that splits on categories.
+    /// The category indices that go left, for each node with a categorical split.
     categories: BTreeMap<usize, Vec<u32>>,
     /// The values of the nodes for each output that the tree adds to.
     values: BTreeMap<usize, Vec<f64>>,
@@ -93,8 +95,8 @@ fn read(bytes: &[u8], said: &Said) -> Result<Trained, ImportError> {
     let FileHeader { sheaf_sklearn: version } = serde_json::from_slice(bytes).map_err(ImportError::damaged)?;
     if version != VERSION {
         let message =
-            format!("the Python package wrote version {version} of the scikit-learn form, but this program reads {VERSION}");
-        return Err(ImportError::new(message, "use the same release of the package and the program"));
+            format!("the Python package wrote version {version} of the scikit-learn format, but this `sheaf` binary reads version {VERSION}");
+        return Err(ImportError::new(message, "use the same release of the Python package and the `sheaf` binary"));
     }
     let file: PipelineFile = serde_json::from_slice(bytes).map_err(ImportError::damaged)?;
     check_feature_count(file.inputs.len())?;
@@ -103,7 +105,7 @@ fn read(bytes: &[u8], said: &Said) -> Result<Trained, ImportError> {
     let inputs = said.names(file.inputs.iter().map(|(name, _)| name.clone()).collect())?;
     let mut columns = Vec::with_capacity(file.features.len());
     for FeatureSpec { input, suffix, steps } in file.features {
-        let name = inputs.get(input).ok_or_else(|| ImportError::damaged(format!("there is no input {input}")))?;
+        let name = inputs.get(input).ok_or_else(|| ImportError::damaged(format!("input index {input} is out of range")))?;
         let start = said.input_column(name.clone(), file.inputs[input].1.unwrap_or(Type::Float64));
         budget.reserve(1, start.estimate_bytes())?;
         columns.push(Column { suffix, ..steps.into_iter().map(StepSpec::into_change).fold(start, Column::then) });
@@ -153,10 +155,10 @@ impl StepSpec {
     }
 }
 
-/// Appends what an embedded model does to its own columns to the features of the pipeline in front of it.
+/// Appends the preprocessing of an embedded model to the features of the pipeline that precedes it.
 fn append_preprocessing(columns: &mut [Column], inner: Vec<Column>) -> Result<(), ImportError> {
     if columns.len() != inner.len() {
-        return Err(ImportError::damaged(format!("the pipeline gives {} features to a model of {}", columns.len(), inner.len())));
+        return Err(ImportError::damaged(format!("the pipeline produces {} features, but the model expects {}", columns.len(), inner.len())));
     }
     for (column, inner) in columns.iter_mut().zip(inner) {
         if column.changes.is_empty() {
@@ -193,7 +195,7 @@ impl TreeSpec {
         let count = values.len();
         let structure = [self.left.len(), self.right.len(), self.feature.len(), self.threshold.len(), self.missing_left.len()];
         if structure != [count; 5] || [self.gain.len(), self.cover.len(), self.rows.len()] != [count; 3] {
-            return Err(ImportError::damaged("the lists of a tree differ in length"));
+            return Err(ImportError::damaged("the arrays of a tree have different lengths"));
         }
         nodes::tree(0, count, |id| {
             let cover = *self.cover.get(id).ok_or_else(|| ImportError::damaged(format!("a tree has no node {id}")))?;

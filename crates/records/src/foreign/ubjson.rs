@@ -1,16 +1,16 @@
-//! Universal Binary JSON (draft 12, https://ubjson.org), as far as XGBoost writes it, as plain JSON.
+//! A decoder for the subset of Universal Binary JSON (UBJSON draft 12, https://ubjson.org) that XGBoost writes.
 
 use serde_json::{Map, Value};
 
 use super::ImportError;
 
-/// Nested values at most.
+/// Maximum nesting depth.
 const DEEPEST: usize = 64;
 
-/// The value that a file holds.
+/// Decodes a UBJSON document into a JSON value.
 ///
 /// # Errors
-/// It ends too early, or has a marker that is none.
+/// Returns an error if the input is truncated, is nested too deeply, or has an invalid type marker.
 pub fn read(bytes: &[u8]) -> Result<Value, ImportError> {
     let mut reader = Reader { bytes, at: 0 };
     let marker = reader.byte()?;
@@ -26,7 +26,7 @@ impl Reader<'_> {
     fn take<const N: usize>(&mut self) -> Result<[u8; N], ImportError> {
         let found = self.bytes.get(self.at..self.at + N).and_then(|own| own.try_into().ok());
         self.at += N;
-        found.ok_or_else(|| ImportError::damaged("it ends in the middle of a value"))
+        found.ok_or_else(|| ImportError::damaged("unexpected end of file"))
     }
 
     fn byte(&mut self) -> Result<u8, ImportError> {
@@ -35,7 +35,7 @@ impl Reader<'_> {
 
     fn value(&mut self, marker: u8, depth: usize) -> Result<Value, ImportError> {
         if depth > DEEPEST {
-            return Err(ImportError::damaged("values are nested without end"));
+            return Err(ImportError::damaged("values are nested too deeply"));
         }
         Ok(match marker {
             b'Z' => Value::Null,
@@ -52,18 +52,18 @@ impl Reader<'_> {
             b'C' => Value::String(char::from(self.byte()?).to_string()),
             b'[' => self.list(depth)?,
             b'{' => self.object(depth)?,
-            other => return Err(ImportError::damaged(format!("byte {} has the marker {other:#x}, which is none", self.at - 1))),
+            other => return Err(ImportError::damaged(format!("byte {} has the invalid type marker {other:#x}", self.at - 1))),
         })
     }
 
     fn length(&mut self) -> Result<usize, ImportError> {
         let marker = self.byte()?;
-        // Any other value could have a length of its own, without end.
+        // Other types may have a length of their own, which would allow unbounded recursion.
         if !b"iUIlL".contains(&marker) {
-            return Err(ImportError::damaged("a length is no whole number"));
+            return Err(ImportError::damaged("a length is not an integer"));
         }
         let length = self.value(marker, 0)?.as_u64().and_then(|length| usize::try_from(length).ok());
-        length.ok_or_else(|| ImportError::damaged("a length is no whole number"))
+        length.ok_or_else(|| ImportError::damaged("a length is not a non-negative integer"))
     }
 
     fn text(&mut self) -> Result<String, ImportError> {
@@ -71,10 +71,10 @@ impl Reader<'_> {
         let end = self.at.saturating_add(length);
         let own = self.bytes.get(self.at..end).map(<[u8]>::to_vec);
         self.at = end;
-        own.and_then(|own| String::from_utf8(own).ok()).ok_or_else(|| ImportError::damaged("a text is cut off or no UTF-8"))
+        own.and_then(|own| String::from_utf8(own).ok()).ok_or_else(|| ImportError::damaged("a string is truncated or is not valid UTF-8"))
     }
 
-    /// What stands before the values of a list or object: their type and number, where these are said.
+    /// Reads the optional element type and element count at the start of an array or object.
     fn head(&mut self) -> Result<(Option<u8>, Option<usize>), ImportError> {
         let mut said = (None, None);
         if self.bytes.get(self.at) == Some(&b'$') {

@@ -12,18 +12,18 @@ const MAX_FEATURES: usize = 100_000;
 /// The largest number of classes.
 const MAX_OUTPUTS: usize = 65_536;
 
-/// Checks a number of features before anything is allocated for them.
+/// Checks the number of features before anything is allocated for them.
 ///
 /// # Errors
-/// It is 0 or above the limit.
+/// Returns an error if the count is 0 or exceeds the limit.
 pub fn check_feature_count(count: usize) -> Result<usize, ImportError> {
     check_count(count, MAX_FEATURES, "features")
 }
 
-/// Checks a number of scores for each row before anything is allocated for them.
+/// Checks the number of scores per row before anything is allocated for them.
 ///
 /// # Errors
-/// It is 0 or above the limit.
+/// Returns an error if the count is 0 or exceeds the limit.
 pub fn check_output_count(count: usize) -> Result<usize, ImportError> {
     check_count(count, MAX_OUTPUTS, "outputs")
 }
@@ -32,14 +32,14 @@ fn check_count(count: usize, limit: usize, what: &str) -> Result<usize, ImportEr
     if (1..=limit).contains(&count) {
         return Ok(count);
     }
-    let hint = format!("models with 1 to {limit} {what} can be imported; if the number is wrong, the file is damaged");
+    let hint = format!("models with 1 to {limit} {what} can be imported; if the number is wrong, the file is corrupt");
     Err(ImportError::new(format!("the model has {count} {what}"), hint))
 }
 
-/// Checks that trees fit their features and hold only numbers that can be stored.
+/// Checks that the trees match their features and contain only finite numbers.
 ///
 /// # Errors
-/// They do not.
+/// Returns an error that describes the first invalid tree.
 pub fn check_trees(model: &TreeModel, columns: &[Column]) -> Result<(), ImportError> {
     if !model.base.iter().all(|base| base.is_finite()) {
         return Err(ImportError::damaged("the base score is not finite"));
@@ -76,7 +76,7 @@ fn are_valid_slots(slots: &[u32], column: &Column) -> bool {
 /// Checks that the coefficients of a linear model are finite, also on the scale of the input columns.
 ///
 /// # Errors
-/// They are not.
+/// Returns an error if a coefficient or the intercept is not finite.
 pub fn check_coefficients(model: &Model, schema: &Schema) -> Result<(), ImportError> {
     let Some((intercept, coefficients)) = model.kind().raw_coefficients(schema) else { return Ok(()) };
     match intercept.iter().chain(coefficients.values()).all(|number| number.is_finite()) {

@@ -1,6 +1,10 @@
-//! Models of XGBoost, as `save_model` writes them: JSON, or the same as UBJSON. Its trees part f32 numbers (`x < t` goes left)
-//! and add f32 leaves to an f32 score, tree after tree, which a [`TreeModel`] with `single` does too. Of categories those of a
-//! split's set go right, all others left; a missing one goes where the split says, so it gets a slot of its own.
+//! Imports XGBoost models in the JSON and UBJSON formats of `save_model`.
+//!
+//! XGBoost compares f32 values (`x < t` goes left) and accumulates f32 leaf values tree by tree. A [`TreeModel`] with
+//! `single` set does the same.
+//!
+//! In a categorical split, the categories in the set go right and all others go left. A missing value follows the
+//! split's default direction, so it is encoded as an additional category.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,9 +25,9 @@ use super::scaling::{round_to_f32, rounding_interval};
 use super::validation::{check_feature_count, check_output_count};
 use super::{Format, ImportError, Said, Trained, ubjson};
 
-pub const JSON: Format = Format { name: "XGBoost's `.json`", is: is_json, read: read_json };
+pub const JSON: Format = Format { name: "XGBoost `.json`", is: is_json, read: read_json };
 pub const UBJSON: Format =
-    Format { name: "`.ubj`", is: |bytes| bytes.starts_with(b"{L") || bytes.starts_with(b"{i"), read: read_ubjson };
+    Format { name: "XGBoost `.ubj`", is: |bytes| bytes.starts_with(b"{L") || bytes.starts_with(b"{i"), read: read_ubjson };
 
 fn is_json(bytes: &[u8]) -> bool {
     bytes.trim_ascii_start().starts_with(b"{\"") || bytes.trim_ascii_start().starts_with(b"{\n")
@@ -32,8 +36,8 @@ fn is_json(bytes: &[u8]) -> bool {
 fn read_json(bytes: &[u8], said: &Said) -> Result<Trained, ImportError> {
     let file: File = serde_json::from_slice(&replace_non_finite(bytes)).map_err(|e| match e.classify() {
         serde_json::error::Category::Data => ImportError::new(
-            format!("this JSON is no model that XGBoost has written: {e}"),
-            "import what `save_model` writes; `dump_model` leaves out what predictions need",
+            format!("the JSON file is not an XGBoost model: {e}"),
+            "save the model with `save_model`; the output of `dump_model` lacks data that predictions need",
         ),
         _ => ImportError::damaged(e),
     })?;
@@ -109,7 +113,7 @@ struct Params {
 struct Booster {
     #[serde(default)]
     model: Option<Parts>,
-    /// Of `dart`, which keeps its trees one level deeper, and a factor for each.
+    /// The `dart` booster nests its trees one level deeper, and has a weight for each in `weight_drop`.
     #[serde(default)]
     gbtree: Option<Box<Booster>>,
     #[serde(default)]
@@ -128,7 +132,7 @@ struct Parts {
     iteration_indptr: Vec<usize>,
     #[serde(default)]
     cats: Option<Categories>,
-    /// Of a linear model: a row a feature, then the intercepts.
+    /// The weights of a linear model: one row per feature, followed by the intercepts.
     #[serde(default)]
     weights: Vec<f32>,
 }
@@ -139,7 +143,7 @@ struct Categories {
     enc: Vec<Encoding>,
 }
 
-/// The categories of a column: texts one after another with their bounds, or numbers.
+/// The categories of a column: concatenated strings with their offsets, or integers.
 #[derive(Deserialize)]
 struct Encoding {
     #[serde(default)]
@@ -179,7 +183,7 @@ struct TreeParams {
     size_leaf_vector: Option<String>,
 }
 
-/// Versions before 1.6 write true and false.
+/// A boolean that versions before 1.6 write as `true` or `false`, and later versions as a number.
 #[derive(Deserialize, Clone, Copy)]
 #[serde(untagged)]
 enum Flag {
@@ -193,7 +197,8 @@ impl Flag {
     }
 }
 
-/// How an objective predicts: the task, the link, and whether the base is said as a prediction and not as a score.
+/// Returns the task and link function of an objective, and whether its base score is stored as a prediction instead of
+/// a margin.
 fn objective(name: &str, version: &[u32]) -> Option<(Task, Link, bool)> {
     Some(match name {
         "binary:logistic" => (Task::Binary, Link::Logistic, true),
@@ -215,7 +220,7 @@ fn objective(name: &str, version: &[u32]) -> Option<(Task, Link, bool)> {
     })
 }
 
-/// A base that is said as a prediction, as a score, in f32 steps.
+/// Converts a base score from a prediction to a margin, rounding to f32 after each step.
 fn score_of(link: Link, base: f64) -> f64 {
     match link {
         Link::Log => round_to_f32(math::ln(base)),
@@ -228,15 +233,15 @@ impl File {
         let Learner { attributes, feature_names, feature_types, gradient_booster, learner_model_param: params, objective: own } =
             self.learner;
         let Some((task, link, is_prediction)) = objective(&own.name, &self.version) else {
-            let hint = "models of XGBoost's own objectives can be imported; what another one makes of a score is not in the file";
-            return Err(ImportError::new(format!("the objective `{}` is not known here", own.name), hint));
+            let hint = "only XGBoost's built-in objectives can be imported, because the file does not contain the link function of a custom one";
+            return Err(ImportError::new(format!("unsupported objective `{}`", own.name), hint));
         };
-        let count = |text: &str| text.parse::<usize>().map_err(|_| ImportError::damaged(format!("`{text}` is no number")));
+        let count = |text: &str| text.parse::<usize>().map_err(|_| ImportError::damaged(format!("invalid number `{text}`")));
         let (features, classes) = (check_feature_count(count(&params.num_feature)?)?, count(&params.num_class)?);
         let outputs = if task == Task::Multiclass { check_output_count(classes.max(2))? } else { 1 };
         if params.num_target.as_deref().is_some_and(|targets| targets != "1") {
             return Err(ImportError::new(
-                "the model predicts several targets at once",
+                "multi-target models are not supported",
                 "train and import one model for each target",
             ));
         }
@@ -256,7 +261,8 @@ impl File {
         };
         let inputs = said.names(own_names)?;
         let library = library(&self.version);
-        // Estimators of version 1 store their parameters; later ones store only that they are estimators.
+        // The scikit-learn estimators of XGBoost 1.x store their parameters. Later versions store only that they are
+        // estimators.
         let estimator = attributes.get("scikit_learn").map(|text| serde_json::from_slice(&replace_non_finite(text.as_bytes())));
         let estimator: Option<Value> = estimator.transpose().map_err(|e| ImportError::damaged(format!("`scikit_learn`: {e}")))?;
         let missing = said.missing.or_else(|| estimator.as_ref()?["missing"].as_f64()).filter(|missing| !missing.is_nan());
@@ -279,7 +285,7 @@ impl File {
             let end = parts.count_trees_of(rounds, outputs, estimator);
             if end < parts.trees.len() {
                 notes.push(format!(
-                    "early stopping found {rounds} rounds best: later trees are left out, as `predict` of XGBoost does"
+                    "the best early-stopping result was at {rounds} rounds; later trees are dropped, as in XGBoost's `predict`"
                 ));
                 parts.trees.truncate(end);
             }
@@ -333,7 +339,7 @@ impl Parts {
 
     fn check_tree_count(&self) -> Result<(), ImportError> {
         match self.parameter("num_trees").filter(|count| *count != self.trees.len()) {
-            Some(count) => Err(ImportError::damaged(format!("it has {} of its {count} trees", self.trees.len()))),
+            Some(count) => Err(ImportError::damaged(format!("it contains {} trees, but its header specifies {count}", self.trees.len()))),
             None => Ok(()),
         }
     }
@@ -355,23 +361,23 @@ fn library(version: &[u32]) -> String {
     format!("XGBoost {}", numbers.join("."))
 }
 
-/// Rounds until the best one, where training stopped early.
+/// Returns the number of rounds up to the best iteration, if training used early stopping.
 fn best_rounds(attributes: &BTreeMap<String, String>) -> Option<usize> {
     attributes.get("best_iteration")?.parse::<usize>().ok()?.checked_add(1)
 }
 
-/// One number, or from version 3.1 on a list.
+/// Parses the base score, which is a single number or, since version 3.1, a list.
 fn base_scores(text: &str) -> Result<Vec<f64>, ImportError> {
     let numbers = text.trim_matches(['[', ']']).split(',');
     let read = |number: &str| number.trim().parse::<f32>().map(f64::from);
-    numbers.map(read).collect::<Result<_, _>>().map_err(|_| ImportError::damaged(format!("`{text}` is no base score")))
+    numbers.map(read).collect::<Result<_, _>>().map_err(|_| ImportError::damaged(format!("invalid base score `{text}`")))
 }
 
-/// A linear model: its columns' missing values count 0.
+/// Builds a linear model from the weights of a `gblinear` booster.
 fn linear(task: Task, link: Link, base: &[f64], weights: &[f32], features: usize) -> Result<Model, ImportError> {
     let outputs = base.len();
     if weights.len() != (features + 1) * outputs {
-        return Err(ImportError::damaged(format!("{features} features and {outputs} outputs have {} weights", weights.len())));
+        return Err(ImportError::damaged(format!("a model with {features} features and {outputs} outputs cannot have {} weights", weights.len())));
     }
     let of = |output: usize| weights.iter().skip(output).step_by(outputs).map(|w| f64::from(*w)).collect::<Vec<_>>();
     let parts = (0..outputs).map(|output| {
@@ -386,13 +392,13 @@ fn linear(task: Task, link: Link, base: &[f64], weights: &[f32], features: usize
             Ok(Model::Linear(LinearModel { task, intercept: intercepts[0], coefficients: own.clone() }))
         }
         _ => Err(ImportError::new(
-            "a linear model (`gblinear`) of this objective has no place here",
-            "those that predict numbers or classes can be imported",
+            "linear models (`gblinear`) with this objective are not supported",
+            "`gblinear` can be imported with an identity link, or as a binary or multiclass logistic model",
         )),
     }
 }
 
-/// Returns a feature with a slot for each category, and a last one for missing values.
+/// Returns a feature with one index per category, and a last index for missing values.
 fn categorical_column(name: &str, list: &CategoryList) -> Column {
     let taken: BTreeSet<&String> = list.names.iter().collect();
     let placeholder = |i: usize| match list.data_type {
@@ -418,15 +424,16 @@ impl Encoding {
         };
         let bytes: Vec<u8> = self.values.iter().map(|byte| *byte as u8).collect();
         if !bytes.is_ascii() {
-            // Versions 3.1 and 3.2 count characters where they mean bytes: "São Paulo", "Ube" are written as "São Paul", "oUb".
+            // Versions 3.1 and 3.2 store offsets in characters instead of bytes, so "São Paulo", "Ube" is written as
+            // "São Paul", "oUb".
             return Err(ImportError::new(
-                format!("the categories of column `{column}` have letters that are not ASCII, which XGBoost may write wrongly"),
-                format!("say them in the order that they had in training: `--categories {column}=FIRST,SECOND…`"),
+                format!("the categories of column `{column}` contain non-ASCII characters, which XGBoost may save incorrectly"),
+                format!("list them in the order used for training: `--categories {column}=FIRST,SECOND,...`"),
             ));
         }
         let text = |ends: &[usize]| {
             let own = bytes.get(ends[0]..ends[1]).and_then(|own| String::from_utf8(own.to_vec()).ok());
-            own.ok_or_else(|| ImportError::damaged("the names of categories are no text"))
+            own.ok_or_else(|| ImportError::damaged("the category names are not valid strings"))
         };
         Ok(CategoryList::new(offsets.windows(2).map(text).collect::<Result<_, _>>()?, Type::Text))
     }
@@ -455,19 +462,19 @@ impl Nodes {
     ) -> Result<Tree, ImportError> {
         if self.tree_param.size_leaf_vector.as_deref().is_some_and(|size| !matches!(size, "0" | "1")) {
             return Err(ImportError::new(
-                "the leaves of the trees hold several numbers",
+                "trees with vector leaves are not supported",
                 "train with `multi_strategy=\"one_output_per_tree\"`, which is the default",
             ));
         }
         let count = self.left_children.len();
         let lists = [self.right_children.len(), self.split_indices.len(), self.split_conditions.len(), self.default_left.len()];
         if lists.iter().any(|length| *length != count) {
-            return Err(ImportError::damaged("the lists of a tree differ in length"));
+            return Err(ImportError::damaged("the arrays of a tree have different lengths"));
         }
         let mut is_visited = vec![false; count];
         nodes::tree(0, count, |id| {
             if is_visited.get_mut(id).is_none_or(|is_visited| std::mem::replace(is_visited, true)) {
-                return Err(ImportError::damaged(format!("node {id} of a tree is absent or has two parents")));
+                return Err(ImportError::damaged(format!("node {id} of a tree is missing or has two parents")));
             }
             let cover = self.sum_hessian.get(id).copied().unwrap_or(0.0);
             let condition = self.split_conditions[id].unwrap_or(f32::NAN);
@@ -485,7 +492,7 @@ impl Nodes {
                         slots.insert(list.names.len() as u32);
                         slots.extend(missing_code.and_then(|code| list.slot(code)));
                     }
-                    // XGBoost sends the set right and all other categories left, so the children change places.
+                    // XGBoost sends the set right and all other categories left, so swap the children.
                     let rule = Rule::Among(slots.into_iter().collect());
                     Split { feature, rule, missing_left: false, left: right, right: left, gain, cover }
                 }
@@ -498,7 +505,7 @@ impl Nodes {
                     gain,
                     cover,
                 },
-                _ => return Err(ImportError::damaged(format!("column {feature} is split as what it is not"))),
+                _ => return Err(ImportError::damaged(format!("a split on feature {feature} does not match the feature's type"))),
             };
             Ok(Node::Split(split))
         })

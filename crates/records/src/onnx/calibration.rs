@@ -1,4 +1,4 @@
-//! The calibration of a probability as nodes.
+//! Probability calibration (Platt scaling and isotonic regression) as ONNX nodes.
 
 use sheaf_learn::decision::DecidedModel;
 use sheaf_learn::decision::calibration::Calibration;
@@ -7,7 +7,7 @@ use sheaf_learn::model::Model;
 use super::graph::{Graph, Name};
 use super::proto::element;
 
-/// The probability as the model calibrates it, if it does.
+/// Adds the nodes that calibrate `probability`. Returns it unchanged if the model has no calibration.
 pub fn of(graph: &mut Graph, model: &Model, elements: i32, probability: Name) -> Name {
     let Model::Decided(DecidedModel { calibration: Some(calibration), .. }) = model else { return probability };
     let one = graph.numbers("certain", elements, &[], &[1.0]);
@@ -25,7 +25,7 @@ pub fn of(graph: &mut Graph, model: &Model, elements: i32, probability: Name) ->
             let after = graph.node("Add", &[&scaled, &intercept], Vec::new(), "calibrated_log_odds");
             graph.node("Sigmoid", &[&after], Vec::new(), "calibrated")
         }
-        // A sum of ramps, of which the first is over before any probability.
+        // Express the piecewise linear function as a sum of ramps. The first ramp ends below 0, so it adds a constant.
         Calibration::Isotonic(knots) => {
             let rising = knots.windows(2).filter(|pair| pair[1].1 > pair[0].1);
             let ramps = rising.map(|pair| [pair[0].0, (pair[1].0 - pair[0].0).max(1e-30), pair[1].1 - pair[0].1]);

@@ -1,48 +1,48 @@
-//! A graph under construction: nodes are appended in the order in which they are computed, and every value has a name.
+//! A builder for ONNX graphs. Nodes are appended in topological order, and values are referenced by name.
 
 use super::proto::{
     AttributeProto, DimensionProto, GraphProto, NodeProto, ShapeProto, Size, TensorProto, TensorTypeProto, TypeProto,
     ValueInfoProto, attribute, element,
 };
 
-/// Name of the dimension that counts rows.
+/// The name of the batch dimension.
 const ROWS: &str = "rows";
-/// Operators of machine learning.
+/// The domain of the classical machine learning operators.
 pub const ML: &str = "ai.onnx.ml";
 
-/// A value of the graph, by its name.
+/// The name of a value in the graph.
 pub type Name = String;
 
-/// A graph under construction.
+/// An ONNX graph under construction.
 #[derive(Debug, Default)]
 pub struct Graph {
     proto: GraphProto,
 }
 
 impl Graph {
-    /// The graph as a message.
+    /// Returns the finished graph as a protobuf message.
     pub fn finish(mut self, name: &str) -> GraphProto {
         self.proto.name = name.to_owned();
         self.proto
     }
 
-    /// A value that goes in: `columns` numbers a row.
+    /// Declares an input with `columns` values per row.
     pub fn input(&mut self, name: &str, elements: i32, columns: usize, doc: &str) -> Name {
         self.proto.input.push(value(name, elements, Some(columns), doc));
         name.to_owned()
     }
 
-    /// Lets a value come out under its name; without `columns` it is one number a row, in one dimension.
+    /// Declares the value `name` as an output. If `columns` is `None`, it is one-dimensional, with one value per row.
     pub fn output(&mut self, name: &str, elements: i32, columns: Option<usize>, doc: &str) {
         self.proto.output.push(value(name, elements, columns, doc));
     }
 
-    /// A node with one output, which is called `name`.
+    /// Adds a node with a single output called `name`.
     pub fn node(&mut self, op: &str, inputs: &[&Name], attributes: Vec<AttributeProto>, name: &str) -> Name {
         self.push(op, "", inputs, attributes, name)
     }
 
-    /// A node of `ai.onnx.ml`.
+    /// Adds a node from the `ai.onnx.ml` domain.
     pub fn ml_node(&mut self, op: &str, inputs: &[&Name], attributes: Vec<AttributeProto>, name: &str) -> Name {
         self.push(op, ML, inputs, attributes, name)
     }
@@ -64,7 +64,7 @@ impl Graph {
         name.to_owned()
     }
 
-    /// Numbers of the given element type, f32 or f64.
+    /// Adds a constant tensor of f32 or f64 values.
     pub fn numbers(&mut self, name: &str, elements: i32, dims: &[usize], values: &[f64]) -> Name {
         let mut tensor = TensorProto { dims: dims_of(dims), data_type: elements, ..TensorProto::default() };
         match elements {
@@ -74,13 +74,13 @@ impl Graph {
         self.constant(name, tensor)
     }
 
-    /// Whole numbers.
+    /// Adds a constant tensor of integers.
     pub fn integers(&mut self, name: &str, dims: &[usize], values: Vec<i64>) -> Name {
         let tensor = TensorProto { dims: dims_of(dims), data_type: element::INT64, int64_data: values, ..TensorProto::default() };
         self.constant(name, tensor)
     }
 
-    /// Texts.
+    /// Adds a constant tensor of strings.
     pub fn texts(&mut self, name: &str, values: &[String]) -> Name {
         let string_data = values.iter().map(|text| text.clone().into_bytes()).collect();
         let tensor =
@@ -88,7 +88,9 @@ impl Graph {
         self.constant(name, tensor)
     }
 
-    /// The code of column `column` of `features` as an index from 0 to `slots`: what is missing, or no code, is `slots`.
+    /// Adds the nodes that convert a categorical column of `features` to an index from 0 to `slots`.
+    ///
+    /// Missing values and invalid codes map to the index `slots`.
     pub fn code(&mut self, features: &Name, elements: i32, column: usize, slots: usize) -> Name {
         let at = self.integers(&format!("column_{column}"), &[1], vec![column as i64]);
         let raw = self.node("Gather", &[features, &at], vec![int("axis", 1)], &format!("raw_{column}"));
@@ -114,28 +116,28 @@ fn value(name: &str, elements: i32, columns: Option<usize>, doc: &str) -> ValueI
     ValueInfoProto { name: name.to_owned(), r#type: Some(TypeProto { tensor_type: Some(tensor) }), doc_string: doc.to_owned() }
 }
 
-/// An attribute that is a whole number.
+/// Creates an integer attribute.
 pub fn int(name: &str, i: i64) -> AttributeProto {
     AttributeProto { name: name.to_owned(), i: Some(i), r#type: attribute::INT, ..AttributeProto::default() }
 }
 
-/// An attribute that is text.
+/// Creates a string attribute.
 pub fn text(name: &str, s: &str) -> AttributeProto {
     let s = Some(s.as_bytes().to_vec());
     AttributeProto { name: name.to_owned(), s, r#type: attribute::STRING, ..AttributeProto::default() }
 }
 
-/// An attribute of whole numbers.
+/// Creates an attribute that is a list of integers.
 pub fn ints(name: &str, ints: Vec<i64>) -> AttributeProto {
     AttributeProto { name: name.to_owned(), ints, r#type: attribute::INTS, ..AttributeProto::default() }
 }
 
-/// An attribute of numbers.
+/// Creates an attribute that is a list of floats.
 pub fn floats(name: &str, floats: Vec<f32>) -> AttributeProto {
     AttributeProto { name: name.to_owned(), floats, r#type: attribute::FLOATS, ..AttributeProto::default() }
 }
 
-/// An attribute of texts.
+/// Creates an attribute that is a list of strings.
 pub fn texts(name: &str, texts: Vec<&str>) -> AttributeProto {
     let strings = texts.into_iter().map(|t| t.as_bytes().to_vec()).collect();
     AttributeProto { name: name.to_owned(), strings, r#type: attribute::STRINGS, ..AttributeProto::default() }

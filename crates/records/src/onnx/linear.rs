@@ -1,4 +1,6 @@
-//! Linear models in f64: the operators of `ai.onnx.ml` for them are f32, so they are spelt out as products and sums.
+//! ONNX export of linear models.
+//!
+//! The linear operators of `ai.onnx.ml` support only f32, so the models are written as f64 products and sums.
 
 use sheaf_learn::model::{LinearModel, SoftmaxModel, Task, affine};
 use sheaf_learn::shard::{FeatureKind, Schema};
@@ -37,14 +39,14 @@ impl Form for SoftmaxModel {
     }
 }
 
-/// The margins: f64 numbers, for each row one of each function, which are an intercept and coefficients.
+/// Adds the nodes that compute one f64 margin per row and function. Each function is an intercept and its coefficients.
 ///
 /// # Errors
-/// A feature is hashed, or there is none.
+/// Returns an error if a feature is sparse or there are no features.
 fn margins(graph: &mut Graph, functions: &[(f64, &[f64])], schema: &Schema, features: &Name) -> Result<Name, ExportError> {
     let (shift, scale) = affine(schema);
     let outputs = functions.len();
-    // Slot after slot, of each the weights of all functions.
+    // The weights are laid out by encoded feature index, and then by function.
     let weight: Vec<f64> = scale.iter().enumerate().flat_map(|(j, s)| functions.iter().map(move |(_, c)| c[j] * s)).collect();
     let mut terms = Vec::new();
     let (mut numeric, mut slots) = (Vec::new(), 0);
@@ -62,7 +64,7 @@ fn margins(graph: &mut Graph, functions: &[(f64, &[f64])], schema: &Schema, feat
                 terms.push(match outputs {
                     1 => graph.node("Gather", &[&own, &index], vec![int("axis", 0)], &name),
                     _ => {
-                        // An index a row gives a row of weights of its own.
+                        // The indices have shape `[rows, 1]`, so `Gather` adds an axis that has to be removed.
                         let found = graph.node("Gather", &[&own, &index], vec![int("axis", 0)], &format!("weighed_{column}"));
                         let axis = graph.integers(&format!("row_{column}"), &[1], vec![1]);
                         graph.node("Squeeze", &[&found, &axis], Vec::new(), &name)
@@ -84,7 +86,9 @@ fn margins(graph: &mut Graph, functions: &[(f64, &[f64])], schema: &Schema, feat
     Ok(terms.enumerate().fold(start, |sum, (i, term)| graph.node("Add", &[&sum, &term], Vec::new(), &format!("sum_{}", i + 1))))
 }
 
-/// Σ weight · (x − shift) over the numeric columns, which are given with their slots.
+/// Adds the nodes for the sum of `weight * (x - shift)` over the numeric columns.
+///
+/// `numeric` holds pairs of input column and encoded feature index.
 fn product(
     graph: &mut Graph,
     numeric: &[(usize, usize)],

@@ -1,11 +1,16 @@
-//! Models in the open neural network exchange format (ONNX), for runtimes other than this one.
+//! ONNX (Open Neural Network Exchange) export, for scoring models in other runtimes.
 //!
-//! One input `features`, rows × features in the schema's order: numbers as they are before the schema's shift and scale,
-//! categories as their code (the place of the value in `sheaf.features`), NaN where a value is missing; a code that is
-//! none is a missing value. Trees take f32 (f64 where these do not tell a column's values apart) and give what scoring here gives up to the rounding of f32 sums (a number
-//! that is no f32 is to be rounded up to one, as scoring here does); linear models and networks take f64. Models with an offset have
-//! a second input `offset`. Numbers come out as `prediction`, classes as `label` and `probabilities`.
-//! The bytes are a function of the model alone.
+//! The graph has one input, `features`: a matrix with one column per feature, in schema order. Numbers are given before
+//! the schema's shift and scale. Categories are given as their code, which is the index of the value in the
+//! `sheaf.features` metadata. NaN and invalid codes are missing values. Models with an offset have a second input,
+//! `offset`.
+//!
+//! Trees take f32, or f64 if f32 cannot distinguish a column's values, and match Sheaf's predictions up to the rounding
+//! of f32 sums. A value that is not representable as f32 must be rounded up, as Sheaf does. Linear models and neural
+//! networks take f64.
+//!
+//! Regression models output `prediction`. Classifiers output `label` and `probabilities`. The exported bytes depend
+//! only on the model.
 
 mod calibration;
 mod graph;
@@ -26,29 +31,29 @@ use self::proto::{ModelProto, OperatorSetIdProto, StringStringEntryProto, elemen
 use crate::artifact::Artifact;
 use crate::fault::{Fault, Kind};
 
-/// Version of the format, that of ONNX 1.13.
+/// The IR version of ONNX 1.13.
 const IR_VERSION: i64 = 8;
-/// Version of ONNX's own operators.
+/// The opset version of the default domain.
 const OPERATORS: i64 = 17;
-/// Version of those of machine learning.
+/// The opset version of the `ai.onnx.ml` domain.
 const ML_OPERATORS: i64 = 3;
 
-/// Why a model cannot be exported: what, and what to do.
+/// An error that prevents a model from being exported.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("cannot be written as ONNX: {0}")]
+#[error("cannot be exported to ONNX: {0}")]
 pub struct ExportError(String);
 
 impl ExportError {
-    /// A column of anonymous slots has no place in a table of numbers.
+    /// Returns the error for a hashed or sparse feature, which does not fit in a dense input matrix.
     pub fn hashed(column: &str) -> Self {
         Self(format!(
-            "feature `{column}` is hashed or a sparse vector, and exports take only dense inputs; train on dense columns, such as those of one_hot"
+            "feature `{column}` is hashed or a sparse vector, but exports support only dense inputs; train on dense columns, such as those of one_hot"
         ))
     }
 
-    /// There is no input.
+    /// Returns the error for a model without features.
     pub fn empty() -> Self {
-        Self("the model has no features: there is nothing to export".to_owned())
+        Self("it has no features".to_owned())
     }
 }
 
@@ -58,32 +63,32 @@ impl From<ExportError> for Fault {
     }
 }
 
-/// What a kind of model says that has a form in ONNX.
+/// A kind of model that can be exported to ONNX.
 trait Form {
-    /// The type of its scores.
+    /// Returns the ONNX element type of the scores.
     fn elements(&self) -> i32;
 
-    /// The type of `features`.
+    /// Returns the ONNX element type of the `features` input.
     fn given(&self) -> i32 {
         self.elements()
     }
 
-    /// From features to scores, without the offset.
+    /// Adds the nodes that compute the scores from the features, without the offset.
     fn write(&self, graph: &mut Graph, schema: &Schema, features: &Name) -> Result<Name, ExportError>;
 
-    /// What its scores are.
+    /// Returns how the scores are converted to predictions.
     fn meaning(&self) -> Meaning;
 }
 
-/// How scores become predictions.
+/// The conversion from scores to predictions.
 enum Meaning {
-    /// Through a link.
+    /// The scores pass through an inverse link function.
     Linked(Link),
-    /// They are mean path lengths.
+    /// The scores are the mean path lengths of an isolation forest.
     Lengths,
 }
 
-/// The kinds that have a form: a line each.
+/// Returns the exporter for a model, or `None` if its kind cannot be exported.
 fn form(model: &Model) -> Option<&dyn Form> {
     match model.bare() {
         Model::Linear(model) => Some(model),
@@ -95,16 +100,16 @@ fn form(model: &Model) -> Option<&dyn Form> {
     }
 }
 
-/// A model as the bytes of an ONNX file.
+/// Serializes a model as an ONNX file.
 ///
 /// # Errors
-/// It has a part that ONNX cannot hold.
+/// Returns an error if the model, or one of its features, cannot be represented in ONNX.
 pub fn export(artifact: &Artifact) -> Result<Vec<u8>, ExportError> {
     let schema = &artifact.pipeline.schema;
     artifact.model.check(schema).map_err(|e| ExportError(e.to_string()))?;
     let Some(form) = form(&artifact.model) else {
         let kind = artifact.model.bare().kind_name().to_lowercase();
-        return Err(ExportError(format!("models of {kind} have no form there; `sheaf predict` scores rows by them")));
+        return Err(ExportError(format!("{kind} models are not supported; use `sheaf predict` to score rows with them")));
     };
     if let Some(feature) = schema.features.iter().find(|feature| feature.kind.is_sparse()) {
         return Err(ExportError::hashed(&feature.name));
@@ -137,7 +142,7 @@ fn with_offset(graph: &mut Graph, artifact: &Artifact, elements: i32, scores: Na
     graph.node("Add", &[&scores, &offset], Vec::new(), "scores_with_offset")
 }
 
-/// From scores to what is predicted.
+/// Adds the nodes that convert scores to predictions, and declares the outputs of the graph.
 fn outputs(
     graph: &mut Graph,
     model: &Model,
@@ -188,7 +193,7 @@ fn invert_transform(graph: &mut Graph, transform: TargetTransform, elements: i32
     };
 }
 
-/// From mean path lengths to `prediction`, 2^−length, and `anomaly` where there is a threshold.
+/// Adds the anomaly score `prediction`, which is 2^−length, and the output `anomaly` if there is a threshold.
 fn anomalies(graph: &mut Graph, threshold: Option<f64>, elements: i32, lengths: &Name) {
     let factor = graph.numbers("minus_ln_2", elements, &[1], &[-std::f64::consts::LN_2]);
     let exponent = graph.node("Mul", &[lengths, &factor], Vec::new(), "exponent");
@@ -201,7 +206,7 @@ fn anomalies(graph: &mut Graph, threshold: Option<f64>, elements: i32, lengths: 
     }
 }
 
-/// Scores through a link, under the given name.
+/// Adds the nodes that apply the inverse link function to the scores, and names the result `name`.
 fn linked(graph: &mut Graph, link: Link, elements: i32, scores: &Name, outputs: usize, name: &str) -> Name {
     match link {
         Link::Identity => graph.node("Identity", &[scores], Vec::new(), name),
@@ -236,10 +241,11 @@ fn linked(graph: &mut Graph, link: Link, elements: i32, scores: &Name, outputs: 
     }
 }
 
-/// `probabilities` of both classes and `label`: the positive one from `cut` on.
+/// Adds `probabilities` for both classes, and `label`, which is the positive class if its probability is at least
+/// `threshold`.
 fn two_classes(graph: &mut Graph, schema: &Schema, elements: i32, probability: &Name, cut: f64) -> Result<(), ExportError> {
     if schema.classes.len() != 2 {
-        return Err(ExportError(format!("it predicts two classes, its schema names {}", schema.classes.len())));
+        return Err(ExportError(format!("it is a binary classifier, but its schema has {} classes", schema.classes.len())));
     }
     let one = graph.numbers("one", elements, &[1], &[1.0]);
     let other = graph.node("Sub", &[&one, probability], Vec::new(), "other_probability");
@@ -253,7 +259,7 @@ fn two_classes(graph: &mut Graph, schema: &Schema, elements: i32, probability: &
     Ok(())
 }
 
-/// The outputs of classes, from the number of the likeliest.
+/// Declares `label` and `probabilities`, given the index of the predicted class.
 fn classes(graph: &mut Graph, schema: &Schema, elements: i32, number: &Name) {
     let names = graph.texts("classes", &schema.classes);
     graph.node("Gather", &[&names, number], vec![int("axis", 0)], "label");
@@ -261,7 +267,7 @@ fn classes(graph: &mut Graph, schema: &Schema, elements: i32, number: &Name) {
     graph.output("probabilities", elements, Some(schema.classes.len()), "a column for each of `sheaf.classes`");
 }
 
-/// What a reader of the file should know, as JSON.
+/// Returns the metadata of the file, which describes the model, its features and its classes as JSON.
 fn metadata(artifact: &Artifact) -> Result<Vec<StringStringEntryProto>, ExportError> {
     let schema = &artifact.pipeline.schema;
     let sha256 = artifact.sha256().map_err(|e| ExportError(e.to_string()))?;

@@ -1,4 +1,4 @@
-//! Neural networks: numbers are brought to a like size in f64, everything behind that is f32, as it is here.
+//! ONNX export of neural networks. As in Sheaf, inputs are standardized in f64 and the layers compute in f32.
 
 use sheaf_learn::networks::{Activation, NetworkModel};
 use sheaf_learn::shard::{FeatureKind, Schema};
@@ -21,10 +21,10 @@ impl Form for NetworkModel {
     }
 }
 
-/// The scores: f64 numbers, for each row one or one of each class.
+/// Adds the layers of the network and returns its f64 scores: one per row, or one per row and class.
 ///
 /// # Errors
-/// A feature is hashed, or there is none.
+/// Returns an error if a feature is sparse or there are no features.
 fn scores(graph: &mut Graph, model: &NetworkModel, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
     let mut value = inputs(graph, model, schema, features)?;
     let shape = model.shape(schema);
@@ -47,7 +47,8 @@ fn scores(graph: &mut Graph, model: &NetworkModel, schema: &Schema, features: &N
     Ok(graph.node("Add", &[&sized, &centre], Vec::new(), "scores"))
 }
 
-/// What the first layer reads: numbers, and behind them those of each category.
+/// Adds the input of the first layer: the standardized numeric features, followed by the embedding of each categorical
+/// feature.
 fn inputs(graph: &mut Graph, model: &NetworkModel, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
     let (mut numeric, mut parts) = (Vec::new(), Vec::new());
     let shape = model.shape(schema);
@@ -59,7 +60,7 @@ fn inputs(graph: &mut Graph, model: &NetworkModel, schema: &Schema, features: &N
                 let Some(table) = tables.next() else { continue };
                 let index = graph.code(features, DOUBLE, column, names.len());
                 let own = &model.parameters[table.at..table.at + table.slots * table.dimensions];
-                // A missing category is as many zeros.
+                // Append a zero vector as the embedding of a missing category.
                 let mut own: Vec<f64> = own.iter().map(|x| f64::from(*x)).collect();
                 own.resize(own.len() + table.dimensions, 0.0);
                 let own = graph.numbers(&format!("embeddings_{column}"), FLOAT, &[table.slots + 1, table.dimensions], &own);

@@ -1,5 +1,6 @@
-//! The part of onnx.proto that models here need, as messages: names, numbers and types of fields are those of
-//! `onnx/onnx.proto` (IR version 8). What is left out is what no model here has.
+//! The subset of the ONNX protobuf schema that import and export need, as `prost` messages.
+//!
+//! Field names, numbers and types follow `onnx/onnx.proto` (IR version 8).
 
 use prost::{Message, Oneof};
 
@@ -11,9 +12,9 @@ pub mod element {
     pub const INT32: i32 = 6;
     /// i64.
     pub const INT64: i32 = 7;
-    /// UTF-8 text.
+    /// A UTF-8 string.
     pub const STRING: i32 = 8;
-    /// true or false.
+    /// A boolean.
     pub const BOOL: i32 = 9;
     /// f64.
     pub const DOUBLE: i32 = 11;
@@ -21,188 +22,188 @@ pub mod element {
 
 /// Types of attributes (`AttributeProto.AttributeType`).
 pub mod attribute {
-    /// A whole number.
+    /// An integer.
     pub const INT: i32 = 2;
-    /// Text.
+    /// A string.
     pub const STRING: i32 = 3;
-    /// f32 numbers.
+    /// A list of f32 values.
     pub const FLOATS: i32 = 6;
-    /// Whole numbers.
+    /// A list of integers.
     pub const INTS: i32 = 7;
-    /// Texts.
+    /// A list of strings.
     pub const STRINGS: i32 = 8;
 }
 
-/// A model: a graph with what it is made for.
+/// An ONNX model: a graph and its metadata.
 #[derive(Clone, PartialEq, Message)]
 pub struct ModelProto {
-    /// Version of the format.
+    /// The IR version.
     #[prost(int64, tag = "1")]
     pub ir_version: i64,
-    /// Who wrote it.
+    /// The name of the tool that wrote the model.
     #[prost(string, tag = "2")]
     pub producer_name: String,
-    /// Which version of it.
+    /// The version of that tool.
     #[prost(string, tag = "3")]
     pub producer_version: String,
-    /// For people.
+    /// A human-readable description.
     #[prost(string, tag = "6")]
     pub doc_string: String,
-    /// What is computed.
+    /// The computation graph.
     #[prost(message, optional, tag = "7")]
     pub graph: Option<GraphProto>,
-    /// Versions of the operators.
+    /// The operator sets that the graph uses.
     #[prost(message, repeated, tag = "8")]
     pub opset_import: Vec<OperatorSetIdProto>,
-    /// Whatever else is known.
+    /// Additional key-value metadata.
     #[prost(message, repeated, tag = "14")]
     pub metadata_props: Vec<StringStringEntryProto>,
 }
 
-/// A set of operators.
+/// An operator set and its version.
 #[derive(Clone, PartialEq, Message)]
 pub struct OperatorSetIdProto {
-    /// Empty: ONNX's own.
+    /// The domain. An empty string means the default ONNX domain.
     #[prost(string, tag = "1")]
     pub domain: String,
-    /// Its version.
+    /// The opset version.
     #[prost(int64, tag = "2")]
     pub version: i64,
 }
 
-/// A named text.
+/// A metadata entry.
 #[derive(Clone, PartialEq, Message)]
 pub struct StringStringEntryProto {
-    /// Name.
+    /// The key.
     #[prost(string, tag = "1")]
     pub key: String,
-    /// Text.
+    /// The value.
     #[prost(string, tag = "2")]
     pub value: String,
 }
 
-/// Nodes in an order in which they can be computed.
+/// A computation graph.
 #[derive(Clone, PartialEq, Message)]
 pub struct GraphProto {
-    /// Nodes.
+    /// The nodes, in topological order.
     #[prost(message, repeated, tag = "1")]
     pub node: Vec<NodeProto>,
-    /// Name.
+    /// The name of the graph.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// Constants.
+    /// The constant tensors.
     #[prost(message, repeated, tag = "5")]
     pub initializer: Vec<TensorProto>,
-    /// What goes in.
+    /// The inputs of the graph.
     #[prost(message, repeated, tag = "11")]
     pub input: Vec<ValueInfoProto>,
-    /// What comes out.
+    /// The outputs of the graph.
     #[prost(message, repeated, tag = "12")]
     pub output: Vec<ValueInfoProto>,
 }
 
-/// An operation.
+/// One call of an operator.
 #[derive(Clone, PartialEq, Message)]
 pub struct NodeProto {
-    /// Names of values.
+    /// The names of the input values.
     #[prost(string, repeated, tag = "1")]
     pub input: Vec<String>,
-    /// Names of values.
+    /// The names of the output values.
     #[prost(string, repeated, tag = "2")]
     pub output: Vec<String>,
-    /// Name.
+    /// The name of the node.
     #[prost(string, tag = "3")]
     pub name: String,
-    /// Which one.
+    /// The operator, such as `MatMul`.
     #[prost(string, tag = "4")]
     pub op_type: String,
-    /// How.
+    /// The parameters of the operator.
     #[prost(message, repeated, tag = "5")]
     pub attribute: Vec<AttributeProto>,
-    /// Of which set; empty: ONNX's own.
+    /// The operator's domain. An empty string means the default ONNX domain.
     #[prost(string, tag = "7")]
     pub domain: String,
 }
 
-/// A parameter of an operation.
+/// A named parameter of a node.
 #[derive(Clone, PartialEq, Message)]
 pub struct AttributeProto {
-    /// Name.
+    /// The name of the attribute.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// A number.
+    /// A float value.
     #[prost(float, optional, tag = "2")]
     pub f: Option<f32>,
-    /// A whole number.
+    /// An integer value.
     #[prost(int64, optional, tag = "3")]
     pub i: Option<i64>,
-    /// Text.
+    /// A string value.
     #[prost(bytes = "vec", optional, tag = "4")]
     pub s: Option<Vec<u8>>,
-    /// A constant.
+    /// A tensor value.
     #[prost(message, optional, tag = "5")]
     pub t: Option<TensorProto>,
-    /// Numbers.
+    /// A list of floats.
     #[prost(float, repeated, tag = "7")]
     pub floats: Vec<f32>,
-    /// Whole numbers.
+    /// A list of integers.
     #[prost(int64, repeated, tag = "8")]
     pub ints: Vec<i64>,
-    /// Texts.
+    /// A list of strings.
     #[prost(bytes = "vec", repeated, tag = "9")]
     pub strings: Vec<Vec<u8>>,
-    /// Which of them; see [`attribute`].
+    /// The type of the attribute, which selects the field that holds its value. See [`attribute`].
     #[prost(int32, tag = "20")]
     pub r#type: i32,
 }
 
-/// A constant.
+/// A constant tensor.
 #[derive(Clone, PartialEq, Message)]
 pub struct TensorProto {
-    /// Its shape.
+    /// The shape.
     #[prost(int64, repeated, tag = "1")]
     pub dims: Vec<i64>,
-    /// Of what; see [`element`].
+    /// The element type. See [`element`].
     #[prost(int32, tag = "2")]
     pub data_type: i32,
-    /// Values of f32.
+    /// The values of an f32 tensor.
     #[prost(float, repeated, tag = "4")]
     pub float_data: Vec<f32>,
-    /// Values of text.
+    /// The values of a string tensor.
     #[prost(bytes = "vec", repeated, tag = "6")]
     pub string_data: Vec<Vec<u8>>,
-    /// Values of i64.
+    /// The values of an i64 tensor.
     #[prost(int64, repeated, tag = "7")]
     pub int64_data: Vec<i64>,
-    /// Name.
+    /// The name of the tensor.
     #[prost(string, tag = "8")]
     pub name: String,
-    /// Values of any fixed size, little-endian, in place of the lists.
+    /// Fixed-width values in little-endian order, as an alternative to the typed fields.
     #[prost(bytes = "vec", optional, tag = "9")]
     pub raw_data: Option<Vec<u8>>,
-    /// Values of f64.
+    /// The values of an f64 tensor.
     #[prost(double, repeated, tag = "10")]
     pub double_data: Vec<f64>,
 }
 
-/// A value that goes in or comes out.
+/// The declaration of an input or output of a graph.
 #[derive(Clone, PartialEq, Message)]
 pub struct ValueInfoProto {
-    /// Name.
+    /// The name of the value.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Type.
+    /// The type of the value.
     #[prost(message, optional, tag = "2")]
     pub r#type: Option<TypeProto>,
-    /// For people.
+    /// A human-readable description.
     #[prost(string, tag = "3")]
     pub doc_string: String,
 }
 
-/// The type of a value: a tensor.
+/// The type of a value. Only tensors are supported.
 #[derive(Clone, PartialEq, Message)]
 pub struct TypeProto {
-    /// Of what shape and elements.
+    /// The element type and shape of the tensor.
     #[prost(message, optional, tag = "1")]
     pub tensor_type: Option<TensorTypeProto>,
 }
@@ -210,37 +211,37 @@ pub struct TypeProto {
 /// A tensor's type.
 #[derive(Clone, PartialEq, Message)]
 pub struct TensorTypeProto {
-    /// See [`element`].
+    /// The element type. See [`element`].
     #[prost(int32, tag = "1")]
     pub elem_type: i32,
-    /// Shape.
+    /// The shape, if it is known.
     #[prost(message, optional, tag = "2")]
     pub shape: Option<ShapeProto>,
 }
 
-/// A shape.
+/// The shape of a tensor.
 #[derive(Clone, PartialEq, Message)]
 pub struct ShapeProto {
-    /// A size each.
+    /// The dimensions.
     #[prost(message, repeated, tag = "1")]
     pub dim: Vec<DimensionProto>,
 }
 
-/// A size.
+/// One dimension of a shape.
 #[derive(Clone, PartialEq, Message)]
 pub struct DimensionProto {
-    /// Known or named.
+    /// The size of the dimension.
     #[prost(oneof = "Size", tags = "1, 2")]
     pub size: Option<Size>,
 }
 
-/// A size, known or named.
+/// The size of a dimension, either fixed or symbolic.
 #[derive(Clone, PartialEq, Oneof)]
 pub enum Size {
-    /// Known.
+    /// A fixed size.
     #[prost(int64, tag = "1")]
     Value(i64),
-    /// Any, the same wherever the name stands.
+    /// A symbolic size. Dimensions with the same name have the same size.
     #[prost(string, tag = "2")]
     Name(String),
 }

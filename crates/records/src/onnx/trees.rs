@@ -1,8 +1,12 @@
-//! Trees as one `TreeEnsembleRegressor` of `ai.onnx.ml` 3. A split is `x <= threshold` over f32 numbers, as it is here,
-//! so a row takes the same path to the same leaf. A split by categories becomes a split of a column that the graph
-//! makes: 0 for the codes that go left, 1 for the others, NaN for what is missing; it goes left at 0.5 or below. Where f32
-//! numbers do not tell a column's values apart, `features` are f64 numbers, and splits compare how many thresholds of a
-//! column lie below its value.
+//! ONNX export of tree ensembles, as one `TreeEnsembleRegressor` node (`ai.onnx.ml` opset 3).
+//!
+//! A numeric split is `x <= threshold` in f32, as in Sheaf, so every row reaches the same leaf.
+//!
+//! A categorical split becomes a split at 0.5 on a derived column, which is 0 for the categories that go left, 1 for
+//! the others, and NaN for missing values.
+//!
+//! If f32 cannot distinguish the values of a column, `features` is f64. Splits then compare the rank of a value, which
+//! is the number of the column's thresholds that are below it.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +20,10 @@ use super::graph::{Graph, Name, floats, int, ints, text, texts};
 use super::proto::{AttributeProto, element};
 use super::{ExportError, Form, Meaning};
 
-/// Sets of categories that go left, by feature, each with its number among those of the feature.
+/// The distinct sets of categories that go left, by feature. Each set maps to its index among that feature's sets.
 type Sets<'a> = BTreeMap<u32, BTreeMap<&'a [u32], usize>>;
 
-/// Ascending thresholds, by feature.
+/// The distinct thresholds of each numeric feature, in ascending order.
 type Thresholds = BTreeMap<u32, Vec<f64>>;
 
 impl Form for TreeModel {
@@ -58,15 +62,15 @@ impl Form for IsolationModel {
     }
 }
 
-/// Whether `features` have to be f64 numbers.
+/// Returns whether the `features` input must be f64.
 fn is_wide(model: &TreeModel) -> bool {
     model.trees.iter().flat_map(|tree| &tree.threshold).any(|&threshold| !is_narrow(threshold))
 }
 
-/// The sums of the leaves and the base: f32 numbers, one a row and output.
+/// Adds the tree ensemble node, which outputs the base score plus the leaf values as one f32 per row and output.
 ///
 /// # Errors
-/// A leaf value is beyond f32.
+/// Returns an error if a leaf value or base score exceeds the range of f32.
 fn scores(graph: &mut Graph, model: &TreeModel, schema: &Schema, features: &Name) -> Result<Name, ExportError> {
     let sets = sets(model);
     let thresholds = if is_wide(model) { thresholds(model) } else { Thresholds::new() };
@@ -81,12 +85,12 @@ fn scores(graph: &mut Graph, model: &TreeModel, schema: &Schema, features: &Name
     }
     let base: Vec<f32> = model.base.iter().map(|&b| b as f32).collect();
     if lists.weights.iter().chain(&base).any(|w| !w.is_finite()) {
-        return Err(ExportError("a leaf value is beyond what ONNX's 32-bit numbers hold: scale the target".to_owned()));
+        return Err(ExportError("a leaf value exceeds the range of a 32-bit float; scale the target and retrain".to_owned()));
     }
     Ok(graph.ml_node("TreeEnsembleRegressor", &[&columns], lists.attributes(model.outputs(), base), "scores"))
 }
 
-/// All sets of categories by which trees split.
+/// Collects the category sets of all categorical splits.
 fn sets(model: &TreeModel) -> Sets<'_> {
     let mut out = Sets::new();
     for tree in &model.trees {
@@ -99,7 +103,7 @@ fn sets(model: &TreeModel) -> Sets<'_> {
     out
 }
 
-/// All thresholds of numbers.
+/// Collects the thresholds of all numeric splits.
 fn thresholds(model: &TreeModel) -> Thresholds {
     let mut out = Thresholds::new();
     for tree in &model.trees {
@@ -114,7 +118,7 @@ fn thresholds(model: &TreeModel) -> Thresholds {
     out
 }
 
-/// How many thresholds lie below the value of a column; NaN stays.
+/// Adds the nodes that count the thresholds below a feature's value. NaN stays NaN.
 fn place(graph: &mut Graph, features: &Name, feature: u32, thresholds: &[f64]) -> Name {
     let name = |what: &str| format!("{what}_{feature}");
     let at = graph.integers(&name("number"), &[1], vec![feature.into()]);
@@ -129,8 +133,9 @@ fn place(graph: &mut Graph, features: &Name, feature: u32, thresholds: &[f64]) -
     graph.node("Where", &[&is_missing, &missing, &count], Vec::new(), &name("place"))
 }
 
-/// The features with a column for each set behind them, or for their thresholds; and the number of the first such column
-/// of each feature.
+/// Appends the derived columns to the features: one per category set, and one rank column per feature in `thresholds`.
+///
+/// Returns the resulting matrix and the index of each feature's first derived column.
 fn columns(
     graph: &mut Graph,
     sets: &Sets<'_>,
@@ -164,8 +169,10 @@ fn columns(
     }
 }
 
-/// A column for each set of a feature: from the code to its group (codes that all sets treat alike), from there to a
-/// row of sides.
+/// Adds one derived column per category set of a feature.
+///
+/// Two lookups keep the table small. The first maps a code to its group, which is the codes that every set treats
+/// alike. The second maps the group to a row that has 0 (left) or 1 (right) for each set.
 fn sides(graph: &mut Graph, features: &Name, feature: usize, slots: usize, own: &BTreeMap<&[u32], usize>) -> Name {
     let mut right = vec![vec![true; own.len()]; slots];
     for (set, &number) in own {
@@ -192,10 +199,10 @@ fn sides(graph: &mut Graph, features: &Name, feature: usize, slots: usize, own: 
     graph.node("Squeeze", &[&rows, &axes], Vec::new(), &format!("sides_{feature}"))
 }
 
-/// What the operator takes: an entry a node, and an entry a leaf.
+/// The attribute arrays of `TreeEnsembleRegressor`, with one entry per node or one entry per leaf.
 #[derive(Default)]
 struct Lists {
-    /// Of features whose places among them are compared.
+    /// The thresholds of the features whose splits compare ranks instead of values.
     thresholds: Thresholds,
     trees: Vec<i64>,
     nodes: Vec<i64>,
@@ -212,7 +219,7 @@ struct Lists {
 }
 
 impl Lists {
-    /// Splits of a tree are its nodes from 0 on, leaves follow.
+    /// Appends a tree. Its splits are numbered from 0, followed by its leaves.
     fn take(&mut self, number: usize, tree: &Tree, target: usize, sets: &Sets<'_>, firsts: &BTreeMap<u32, usize>) {
         let splits = tree.splits();
         let node = |child: i32| -> i64 { if child < 0 { (splits as i32 + !child).into() } else { child.into() } };
@@ -274,8 +281,10 @@ impl Lists {
     }
 }
 
-/// The threshold in a runtime that does not narrow infinite values to the largest finite ones, as scoring here does:
-/// what everything finite is below, infinity is too.
+/// Replaces a threshold of `f32::MAX` with infinity.
+///
+/// Sheaf clamps infinite inputs to the largest finite value, but ONNX runtimes do not. This sends infinite inputs down
+/// the same branch in both.
 fn open(threshold: f32) -> f32 {
     if threshold == f32::MAX { f32::INFINITY } else { threshold }
 }

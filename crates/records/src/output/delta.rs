@@ -1,5 +1,7 @@
-//! Results that become one version of a Delta table. They appear with a single commit, and the rows that they replace stay in the
-//! table's history. A run that fails removes its files; those of a killed run are not part of the table, and VACUUM removes them.
+//! Commits output as a new version of a Delta table.
+//!
+//! The files become visible in a single commit, and the rows that they replace stay in the table's history. A failed
+//! run removes its files. The files of a killed run are not part of the table, and `VACUUM` removes them.
 
 use std::collections::HashSet;
 
@@ -13,7 +15,7 @@ use super::{StagedFile, Target, not_replaced, refused};
 use crate::fault::{Fault, Kind};
 use crate::retry;
 
-/// A version being written.
+/// A table version that is being written.
 #[derive(Debug)]
 pub struct Version {
     stores: Stores,
@@ -23,14 +25,15 @@ pub struct Version {
     layout: Option<Box<DeltaLayout>>,
 }
 
-/// What the name of a run's folder begins with.
+/// The prefix of the name of a run's directory.
 const RUN: &str = "run-";
 
 fn addition(target: &Target) -> Addition {
     Addition { run: target.token.clone(), writer: target.writer.clone(), mode: target.mode }
 }
 
-/// Checks that an existing table may be written, or that the folder of a new one holds only the files of killed runs.
+/// Checks that an existing table may be written, or that the directory of a new table holds only the files of killed
+/// runs.
 pub(super) async fn check(stores: &Stores, target: &Target) -> Result<(), Fault> {
     let place = stores.canonical(&target.to).map_err(refused)?;
     if write::is_table(stores, &place).await? {
@@ -40,7 +43,7 @@ pub(super) async fn check(stores: &Stores, target: &Target) -> Result<(), Fault>
     let mut names = there.iter().filter_map(|file| file.strip_prefix(&place)).map(|name| name.trim_start_matches('/'));
     match names.all(|name| name.starts_with(RUN) && name.contains('/')) {
         true => Ok(()),
-        false => Err(not_replaced(&place, "it holds files and is no Delta table")),
+        false => Err(not_replaced(&place, "it contains files but is not a Delta table")),
     }
 }
 
@@ -71,7 +74,7 @@ impl Version {
         Ok(layout)
     }
 
-    /// Name of the run's folder in the table's.
+    /// Returns the name of the run's directory inside the table.
     fn folder(&self) -> String {
         format!("{RUN}{}", self.target.token)
     }
@@ -80,7 +83,7 @@ impl Version {
         format!("{}/{}", self.place, self.folder())
     }
 
-    /// Returns the files as the log records them, after checking with one listing that they are in the table's folder.
+    /// Returns the log entries of the files, after checking with one listing that they exist in the run's directory.
     async fn locate(&self, files: Vec<StagedFile>) -> Result<Vec<Added>, Fault> {
         let (folder, staging) = (self.folder(), self.staging());
         let listed = retry::store(|| self.stores.list(&staging)).await?;
@@ -131,7 +134,7 @@ impl Version {
             }
         }
         if let Err(error) = self.stores.delete_folder(&staging).await {
-            tracing::warn!(folder = staging, %error, "files of a version that was not written are left");
+            tracing::warn!(folder = staging, %error, "failed to remove the files of an uncommitted Delta version");
         }
         remove_folders(&self.stores, &staging);
     }

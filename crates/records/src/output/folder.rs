@@ -1,5 +1,7 @@
-//! A folder of this machine that appears at once: written beside its place, then moved there. A folder that we did not write
-//! is never replaced.
+//! Commits output to a local directory by atomic rename.
+//!
+//! Files are staged in a sibling directory, which is then renamed to the destination. A directory that Sheaf did not
+//! write is never replaced.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +10,7 @@ use sheaf_dataflow::stores::Stores;
 use super::{MARKER, Marker, Target, is_marker, not_replaced, refused};
 use crate::fault::{Fault, Kind};
 
-/// A folder being written.
+/// A local directory that is being written.
 #[derive(Debug)]
 pub struct Folder {
     target: PathBuf,
@@ -35,18 +37,18 @@ impl Folder {
         let folder = stores.folder(&target.to).map_err(refused)?;
         check_replaceable(&folder, &target.writer)?;
         let staging = staging(stores, &folder, &target.token)?;
-        std::fs::create_dir_all(&staging).map_err(|e| Fault::new(Kind::Job, format!("create {}: {e}", staging.display())))?;
+        std::fs::create_dir_all(&staging).map_err(|e| Fault::new(Kind::Job, format!("failed to create {}: {e}", staging.display())))?;
         Ok(Self { target: folder, staging, writer: target.writer.clone(), token: target.token.clone() })
     }
 
-    /// Folder that the files are written to before they appear.
+    /// Returns the staging directory.
     pub fn staging(&self) -> &Path {
         &self.staging
     }
 
-    /// Removes what a killed worker left half-written.
+    /// Removes everything except `files` from the staging directory, such as the partial files of a killed worker.
     fn sweep(&self, files: &[String]) -> Result<(), Fault> {
-        let at = |e: std::io::Error| Fault::internal(format!("clean {}: {e}", self.staging.display()));
+        let at = |e: std::io::Error| Fault::internal(format!("failed to clean up {}: {e}", self.staging.display()));
         for entry in std::fs::read_dir(&self.staging).map_err(at)? {
             let entry = entry.map_err(at)?;
             if !files.iter().any(|file| entry.file_name() == file.as_str()) {
@@ -58,12 +60,12 @@ impl Folder {
         Ok(())
     }
 
-    /// Makes the files appear. What was there before is gone only once they have.
+    /// Renames the staging directory to the destination. The previous output is deleted only after that succeeds.
     pub fn commit(self, rows: u64, files: Vec<String>) -> Result<PathBuf, Fault> {
         self.sweep(&files)?;
         let marker = Marker { writer: self.writer.clone(), token: self.token.clone(), rows, files };
         let text = serde_json::to_vec_pretty(&marker).map_err(Fault::internal)?;
-        let at = |path: &Path, e: std::io::Error| Fault::internal(format!("write {}: {e}", path.display()));
+        let at = |path: &Path, e: std::io::Error| Fault::internal(format!("failed to write {}: {e}", path.display()));
         std::fs::write(self.staging.join(MARKER), text).map_err(|e| at(&self.staging, e))?;
         check_replaceable(&self.target, &self.writer)?;
         let old = self.staging.with_extension("old");
@@ -77,7 +79,7 @@ impl Folder {
         } else {
             std::fs::rename(&self.staging, &self.target).map_err(|e| at(&self.target, e))?;
         }
-        // Moved aside just now, or by a run of this job that was killed between the two moves.
+        // The old output was renamed just now, or by an earlier attempt that was killed between the two renames.
         remove_if_there(&old)?;
         Ok(self.target.clone())
     }
@@ -85,23 +87,23 @@ impl Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        // After a commit there is nothing here; after a failure this is rubbish that nobody refers to.
+        // After a commit the staging directory no longer exists. After a failure nothing refers to its files.
         if self.staging.exists()
             && let Err(error) = std::fs::remove_dir_all(&self.staging)
         {
-            tracing::warn!(folder = %self.staging.display(), %error, "temporary results not removed");
+            tracing::warn!(folder = %self.staging.display(), %error, "failed to remove the staging directory");
         }
     }
 }
 
-/// Where the files are gathered: beside the folder, so that one move makes them appear.
+/// Returns the staging directory, which is a sibling of the destination so that one rename commits it.
 fn staging(stores: &Stores, target: &Path, token: &str) -> Result<PathBuf, Fault> {
-    let refused = || Fault::new(Kind::Job, format!("{} is not a folder that can be written", target.display()));
+    let refused = || Fault::new(Kind::Job, format!("{} is not a valid output directory", target.display()));
     let name = target.file_name().ok_or_else(refused)?;
     let staging = target.with_file_name(format!(".{}.{token}.tmp", name.to_string_lossy()));
-    // A root itself cannot be replaced: its neighbours are outside.
+    // An allowed root cannot be replaced, because its siblings are outside the root.
     stores.folder(&staging.to_string_lossy()).map_err(|_| {
-        let message = format!("{} is the allowed folder itself, which is not replaced; name a folder in it", target.display());
+        let message = format!("cannot overwrite {}, because it is itself an allowed directory; choose a subdirectory", target.display());
         Fault::new(Kind::Job, message)
     })
 }
@@ -113,7 +115,7 @@ fn read_marker(file: &Path) -> Option<Marker> {
 fn remove_if_there(folder: &Path) -> Result<(), Fault> {
     match std::fs::remove_dir_all(folder) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(Fault::internal(format!("remove {}: {error}", folder.display())))
+            Err(Fault::internal(format!("failed to remove {}: {error}", folder.display())))
         }
         _ => Ok(()),
     }
@@ -130,7 +132,7 @@ fn check_replaceable(target: &Path, writer: &str) -> Result<(), Fault> {
     let writers: Vec<_> = markers.filter_map(|name| Some(read_marker(&target.join(name))?.writer)).collect();
     match writers.iter().find(|other| *other != writer) {
         Some(other) => refuse(format!("it was written by `{other}`")),
-        None if writers.is_empty() && !names.is_empty() => refuse("it holds files that no such job wrote".to_owned()),
+        None if writers.is_empty() && !names.is_empty() => refuse("it contains files that this job did not write".to_owned()),
         None => Ok(()),
     }
 }

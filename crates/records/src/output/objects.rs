@@ -1,8 +1,8 @@
-//! Files that are put into a place one by one: into an object store, which moves no folders, or beside files that stay.
+//! Commits output file by file, for object stores, which cannot rename a directory, and for appends.
 //!
-//! Workers write into `_temporary/RUN/` below the place, which readers of such folders pass by. Once all is there, a note says
-//! what becomes of it: from then on it will be done, by this run or, if that is killed, by whoever comes next. What a run writes
-//! has the same names each time, so doing it twice is doing it once.
+//! Workers write to `_temporary/RUN/` under the destination, which readers ignore. When every file is staged, the run
+//! writes a commit plan. From then on the commit will complete: if the run is killed, the next run finishes it. A run
+//! always uses the same file names, so replaying a plan is idempotent.
 
 use std::collections::BTreeSet;
 
@@ -17,29 +17,29 @@ use crate::fault::Fault;
 use crate::retry;
 use crate::shelf::join;
 
-/// Folder of what is not there yet, as Spark and Hadoop call it.
+/// The name of the staging directory, as in Spark and Hadoop.
 const TEMPORARY: &str = "_temporary";
 
-/// Name of the note.
+/// The file name of the commit plan.
 const NOTE: &str = "commit.json";
 
-/// Objects that are copied or removed at the same time.
+/// Maximum number of files that are copied concurrently.
 const AT_ONCE: usize = 8;
 
-/// What a run has decided to do.
+/// The steps of a commit, recorded before any of them is taken.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Note {
-    /// Name of the marker that tells of it afterwards.
+    /// The file name of the commit marker.
     marker: String,
-    /// What stands in it.
+    /// The content of the commit marker.
     written: Marker,
-    /// Name in the folder of the run, name in the place.
+    /// Pairs of a staged file name and its final name.
     moves: Vec<(String, String)>,
-    /// Files of the place that go.
+    /// The existing files that the commit deletes.
     replaced: Vec<String>,
 }
 
-/// Objects being written.
+/// An output that is committed file by file.
 #[derive(Debug)]
 pub struct Objects {
     stores: Stores,
@@ -77,7 +77,7 @@ impl Objects {
     pub(super) async fn commit(self, rows: u64, files: Vec<String>) -> Result<String, Fault> {
         finish_all(&self.stores, &self.place).await?;
         let named = |file: &String| match self.target.mode {
-            // Beside files of other runs.
+            // Add the run's token, so that names do not collide with those of other runs.
             Mode::Append => file.replacen("part-", &format!("part-{}-", self.target.token), 1),
             _ => file.clone(),
         };
@@ -98,7 +98,7 @@ impl Objects {
     pub(super) async fn discard(self) {
         let staging = self.staging();
         if let Err(error) = self.stores.delete_folder(&staging).await {
-            tracing::warn!(folder = staging, %error, "temporary results not removed");
+            tracing::warn!(folder = staging, %error, "failed to remove the staging directory");
         }
         remove_folders(&self.stores, &staging);
     }
@@ -111,7 +111,7 @@ fn marker_name(target: &Target) -> String {
     }
 }
 
-/// Files of a place that `writer` may replace, all of them; refuses one that holds anything else.
+/// Returns the existing files that `writer` owns and may replace. Fails if the location holds any other data.
 async fn before(stores: &Stores, place: &str, writer: &str) -> Result<Vec<String>, Fault> {
     let there = retry::store(|| stores.list(place)).await?;
     let names = there.iter().filter_map(|file| file.strip_prefix(place)).map(|name| name.trim_start_matches('/').to_owned());
@@ -122,7 +122,7 @@ async fn before(stores: &Stores, place: &str, writer: &str) -> Result<Vec<String
         written.extend(read::<Marker>(stores, &join(place, &name)).await?);
         own.extend((name != MARKER).then_some(name));
     }
-    // A run that was killed while it put its files there has no marker yet.
+    // A run that was killed during its commit has a plan but no marker yet.
     for name in unseen.iter().filter(|name| name.ends_with(&format!("/{NOTE}"))) {
         let Some(note) = read::<Note>(stores, &join(place, name)).await? else { continue };
         own.extend(note.replaced);
@@ -134,15 +134,15 @@ async fn before(stores: &Stores, place: &str, writer: &str) -> Result<Vec<String
         }
         own.extend(marker.files);
     }
-    // Notes of other tools, such as `_SUCCESS`, are no rows.
+    // Hidden files of other tools, such as `_SUCCESS`, hold no rows and are ignored.
     let is_foreign = |name: &&String| !own.contains(*name) && !name.starts_with(['_', '.']);
     match others.iter().find(is_foreign) {
-        Some(_) => Err(not_replaced(place, "it holds files that no such job wrote")),
+        Some(_) => Err(not_replaced(place, "it contains files that this job did not write")),
         None => Ok(own.into_iter().collect()),
     }
 }
 
-/// Does what runs have decided that were killed before it was done.
+/// Completes the commits of runs that were killed after writing their plan.
 async fn finish_all(stores: &Stores, place: &str) -> Result<(), Fault> {
     let temporary = format!("{place}/{TEMPORARY}");
     for file in retry::store(|| stores.list(&temporary)).await? {
@@ -166,7 +166,7 @@ async fn finish(stores: &Stores, place: &str, token: &str, note: &Note) -> Resul
         retry::store(|| stores.delete(&old)).await?;
     }
     write(stores, &join(place, &note.marker), &note.written).await?;
-    // The note goes last: as long as it is there, all that it needs is.
+    // Delete the plan last, so that an interrupted cleanup is resumed by the next run.
     let mut left = retry::store(|| stores.list(&staging)).await?;
     left.sort_by_key(|file| file.ends_with(&format!("/{NOTE}")));
     for file in &left {
@@ -178,24 +178,24 @@ async fn finish(stores: &Stores, place: &str, token: &str, note: &Note) -> Resul
 
 async fn put(stores: &Stores, from: String, to: String) -> Result<(), DataError> {
     match retry::store(|| stores.copy(&from, &to)).await {
-        // Somebody else does the same, and is done with it.
+        // Another process is applying the same plan and has already moved this file.
         Err(DataError::NotFound { .. }) if stores.size(&to).await?.is_some() => Ok(()),
         moved => moved,
     }
 }
 
-/// Folders exist by themselves on this machine alone; those that hold something stay.
+/// Removes a local staging directory and its parent if they are empty. Object stores have no directories.
 pub(super) fn remove_folders(stores: &Stores, staging: &str) {
     let Ok(folder) = stores.folder(staging) else { return };
     for folder in folder.ancestors().take(2) {
-        // Somebody else may write below it, or have removed it.
+        // Ignore errors, because another run may be using the directory or may have removed it.
         let _ = std::fs::remove_dir(folder);
     }
 }
 
 async fn read<T: serde::de::DeserializeOwned>(stores: &Stores, location: &str) -> Result<Option<T>, Fault> {
     match retry::store(|| stores.get(location)).await {
-        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|e| Fault::internal(format!("read {location}: {e}"))),
+        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|e| Fault::internal(format!("failed to parse {location}: {e}"))),
         Err(DataError::NotFound { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }

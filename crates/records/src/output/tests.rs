@@ -1,4 +1,4 @@
-//! Results that are replaced, that stand beside others, and that the next run puts in their places.
+//! Tests of the output commit protocols: overwrite, append, and recovery after a crash.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ fn target(to: &Path, mode: Mode, writer: &str, token: &str) -> Target {
     Target { to: to.to_str().unwrap().into(), mode, format: None, writer: writer.into(), token: token.into() }
 }
 
-/// Writes files that hold `text`, as workers and the job's driver do.
+/// Stages and commits files that contain `text`, as the workers and the driver do.
 async fn write(target: &Target, output: Output, text: &str, files: usize) -> Result<String, Fault> {
     let names: Vec<String> = (0..files).map(|i| format!("part-{i:05}.parquet")).collect();
     let staging = output.staging();
@@ -33,12 +33,12 @@ async fn write_to(folder: &Path, target: &Target, text: &str, files: usize) -> R
     write(target, target.open(&stores(folder)).await?, text, files).await
 }
 
-/// Objects where a folder would do: what is asked of an object store, without one.
+/// Opens the object store committer on a local directory, so that it can be tested without an object store.
 async fn objects(folder: &Path, target: &Target) -> Result<Output, Fault> {
     Ok(Output::Objects(objects::Objects::open(&stores(folder), target).await?))
 }
 
-/// Names of the rows' files in a place and what they hold; other names are ours.
+/// Returns the name and content of each data file in `to`, ignoring names that start with an underscore.
 fn rows(to: &Path) -> Vec<(String, String)> {
     let names = std::fs::read_dir(to).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let mut names: Vec<String> = names.filter(|name| !name.starts_with('_')).collect();
@@ -57,7 +57,7 @@ async fn a_run_that_broke_off_finds_what_it_wrote() {
         assert_eq!(first.written(&stores).await.unwrap().unwrap(), (to.to_str().unwrap().to_owned(), 1));
         assert!(target(&to, mode, "a", "later").written(&stores).await.unwrap().is_none());
     }
-    // Killed between the two moves: what was there before is aside, and goes when the new one has come.
+    // Simulate a kill between the two renames. The old output has been moved away, and is deleted after the new commit.
     std::fs::rename(&to, folder.path().join(".out.t.old")).unwrap();
     write_to(folder.path(), &target(&to, Mode::Overwrite, "a", "t"), "two", 1).await.unwrap();
     assert_eq!(rows(&to), [("part-00000.parquet".to_owned(), "two".to_owned())]);
@@ -83,7 +83,7 @@ async fn only_the_same_writer_replaces_folders_and_objects() {
         let foreign = folder.path().join("foreign");
         std::fs::create_dir(&foreign).unwrap();
         std::fs::write(foreign.join("x"), "x").unwrap();
-        assert!(replace(&foreign, "a", "4", "no", 1).await.unwrap_err().message.contains("no such job wrote"));
+        assert!(replace(&foreign, "a", "4", "no", 1).await.unwrap_err().message.contains("this job did not write"));
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2, "no temporary folder is left");
         assert!(!to.join("_temporary").exists());
     }
@@ -100,7 +100,7 @@ async fn what_is_appended_stands_beside_what_is_there_and_goes_with_it() {
     let names: Vec<String> = rows(&to).into_iter().map(|(name, _)| name).collect();
     assert_eq!(names, ["part-1-00000.parquet", "part-1-00001.parquet", "part-2-00000.parquet", "somebodys.parquet"]);
     assert!(!to.join("_temporary").exists());
-    // Rows of several writers are nobody's to replace; those of one are his.
+    // An output with several owners cannot be overwritten, but one with a single owner can.
     assert!(write_to(folder.path(), &target(&to, Mode::Overwrite, "a", "3"), "no", 1).await.is_err());
     let own = folder.path().join("own");
     for token in ["1", "2"] {
@@ -111,7 +111,7 @@ async fn what_is_appended_stands_beside_what_is_there_and_goes_with_it() {
     assert_eq!(rows(&own), [("part-00000.parquet".to_owned(), "new".to_owned())]);
 }
 
-/// Killed after any number of steps behind the decision, the next run finishes what was decided.
+/// If a run is killed at any point after writing its commit plan, the next run completes the commit.
 #[tokio::test]
 async fn what_was_decided_is_done_by_whoever_comes_next() {
     for gone in 0..3 {
@@ -119,7 +119,7 @@ async fn what_was_decided_is_done_by_whoever_comes_next() {
         let to = folder.path().join("out");
         let first = target(&to, Mode::Append, "a", "1");
         write_to(folder.path(), &first, "one", 3).await.unwrap();
-        // As it was before the first file was moved, but for `gone` files.
+        // Recreate the state in which only the first `moved` files have been committed.
         let staging = to.join("_temporary/1");
         std::fs::create_dir_all(&staging).unwrap();
         for (i, (name, _)) in rows(&to).into_iter().enumerate() {
@@ -133,16 +133,16 @@ async fn what_was_decided_is_done_by_whoever_comes_next() {
         let note = serde_json::json!({"marker": "_sheaf-1.json", "written": marker, "moves": moves, "replaced": []});
         std::fs::write(staging.join("commit.json"), note.to_string()).unwrap();
         if gone == 1 {
-            assert_eq!(first.written(&stores(folder.path())).await.unwrap().unwrap().1, 3, "by itself");
+            assert_eq!(first.written(&stores(folder.path())).await.unwrap().unwrap().1, 3, "the resumed run completes its own commit");
         } else {
             write_to(folder.path(), &target(&to, Mode::Append, "b", "2"), "two", 1).await.unwrap();
         }
         let found = rows(&to).into_iter().filter(|(_, text)| text == "one").count();
-        assert_eq!((found, to.join("_temporary").exists()), (3, false), "{gone} were there");
+        assert_eq!((found, to.join("_temporary").exists()), (3, false), "{gone} files had been moved");
     }
 }
 
-/// The place of a run that was killed between its files is its own, and nobody else's.
+/// A partially committed output still belongs to its owner, and to no one else.
 #[tokio::test]
 async fn what_is_half_there_can_be_replaced_by_its_writer() {
     let folder = tempfile::tempdir().unwrap();
@@ -173,7 +173,7 @@ async fn a_delta_table_is_made_where_a_killed_run_has_left_its_files() {
     std::fs::write(to.join("run-1/part-00000.parquet"), "half").unwrap();
     assert!(table.open(&stores(folder.path())).await.is_ok());
     std::fs::write(to.join("run-2.parquet"), "somebody's").unwrap();
-    assert!(table.check(&stores(folder.path())).await.unwrap_err().message.contains("is no Delta table"));
+    assert!(table.check(&stores(folder.path())).await.unwrap_err().message.contains("is not a Delta table"));
 }
 
 #[tokio::test]
@@ -195,7 +195,7 @@ async fn a_former_leader_does_not_remove_the_files_that_its_successor_committed(
     former.discard().await;
     assert!(file.exists());
 
-    // A file that a worker wrote to a disk of its own is not committed.
+    // A file that a worker wrote to its own local disk must not be committed.
     let mut next = Target { token: "2".into(), ..table }.open(&stores).await.unwrap();
     next.plan_layout(rows.schema()).await.unwrap();
     assert!(next.commit(vec![staged]).await.unwrap_err().message.contains("run-2/part-00000.parquet not found"));
@@ -229,5 +229,5 @@ async fn only_folders_below_the_allowed_ones_are_written() {
     }
     assert!(target(&here(""), Mode::Overwrite, "a", "t").check(&stores).await.is_err(), "the root itself is not replaced");
     assert!(target(&here("new/out/"), Mode::Overwrite, "a", "t").check(&stores).await.is_ok());
-    assert_eq!(std::fs::read_dir(&root).unwrap().count(), 1, "a check makes nothing");
+    assert_eq!(std::fs::read_dir(&root).unwrap().count(), 1, "a check must not create anything");
 }

@@ -1,5 +1,7 @@
-//! Aliases and their history. Each change is a numbered file that is only written if absent, and holds all aliases and why one
-//! moved: who changes them at the same time, in whatever process, loses nothing, and no alias moves without its reason.
+//! Model aliases and their audit history.
+//!
+//! Each change is a numbered file, written with put-if-absent, that holds all aliases and the reason for the change.
+//! Concurrent updates from any process are therefore never lost, and every change has a recorded reason.
 
 use std::collections::BTreeMap;
 
@@ -8,51 +10,52 @@ use serde::{Deserialize, Serialize};
 use super::{Registry, RegistryError};
 use crate::versioned::VersionedRecord;
 
-/// Changes among which a job that goes on after a crash looks for its own.
+/// Number of recent changes that a job searches for its own change when it resumes after a crash.
 const RECENT: u32 = 16;
 
-/// Who moves an alias, and why.
+/// The author of an alias change and the reason for it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Reason {
-    /// A user as the operating system names them, or a job's name.
+    /// The operating system user, or the name of a job.
     pub by: String,
-    /// In their words.
+    /// The reason, as free text.
     pub why: String,
-    /// The job that does it.
+    /// The ID of the job that makes the change.
     pub job: Option<String>,
-    /// It goes back to a version that had it.
+    /// Whether the alias returns to a version that it pointed to before.
     pub rollback: bool,
-    /// It moves only from this version, or only if there is none yet.
+    /// A compare-and-swap precondition: the version that the alias must point to, or `Some(None)` if it must not exist
+    /// yet.
     #[serde(skip)]
     pub instead_of: Option<Option<u32>>,
 }
 
-/// An alias has moved.
+/// One entry in the history of a model's aliases.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Change {
-    /// Which.
+    /// The name of the alias.
     pub alias: String,
-    /// To this version.
+    /// The new version.
     pub version: u32,
-    /// From this one.
+    /// The previous version, if there was one.
     pub before: Option<u32>,
-    /// When, RFC 3339 UTC.
+    /// The time of the change, as RFC 3339 in UTC.
     pub at: String,
-    /// By whom and why.
+    /// The author and the reason.
     #[serde(flatten)]
     pub reason: Reason,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 struct Aliases {
-    /// No alias can have this name; files of before have aliases alone.
+    /// The change that produced this file. Its key is not a valid alias name. Files from older releases do not have it.
     #[serde(rename = "@change", default)]
     change: Option<VersionedRecord<Change>>,
     #[serde(flatten)]
     all: BTreeMap<String, u32>,
 }
 
-/// The versions that an alias can be rolled back to one by one, the next one last.
+/// Returns the versions that successive rollbacks of `alias` restore, as a stack whose last element is restored first.
 pub fn before(history: &[Change], alias: &str) -> Vec<u32> {
     let mut stack = Vec::new();
     for change in history.iter().filter(|change| change.alias == alias) {
@@ -65,7 +68,9 @@ pub fn before(history: &[Change], alias: &str) -> Vec<u32> {
 }
 
 impl Registry {
-    /// Points an alias to a version; false where it is not at [`Reason::instead_of`]. A job does so once.
+    /// Points an alias to a version. A job's update is applied at most once.
+    ///
+    /// Returns `false` if the precondition [`AliasChangeReason::instead_of`] does not hold.
     pub async fn set_alias(&self, name: &str, alias: &str, version: u32, reason: &Reason) -> Result<bool, RegistryError> {
         loop {
             let number = self.last_change(name).await?;
@@ -91,12 +96,12 @@ impl Registry {
         }
     }
 
-    /// Aliases of a model.
+    /// Returns the current aliases of a model.
     pub async fn aliases(&self, name: &str) -> Result<BTreeMap<String, u32>, RegistryError> {
         Ok(self.aliases_at(name, self.last_change(name).await?).await?.all)
     }
 
-    /// How they moved, the oldest change first.
+    /// Returns the alias changes of a model, oldest first.
     pub async fn history(&self, name: &str) -> Result<Vec<Change>, RegistryError> {
         self.changes(name, 0, self.last_change(name).await?).await
     }
@@ -121,7 +126,7 @@ impl Registry {
     }
 }
 
-/// Number 0 is the file that each change overwrote, as the first release did.
+/// Returns the path of an alias file. Number 0 is the single file that the first release overwrote on every change.
 fn file(name: &str, number: u32) -> String {
     if number == 0 { format!("models/{name}/aliases.json") } else { format!("models/{name}/aliases-{number:06}.json") }
 }

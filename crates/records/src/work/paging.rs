@@ -1,7 +1,8 @@
-//! Stores work documents. The file list of a large table is stored once per job, in pages that the documents of all stages share.
+//! Stores stage specifications, with paging of large file lists.
 //!
-//! Pages are ordinary documents. Like work documents, they are kept while their job runs because the job has written them (see
-//! [`crate::needs`]), and cleaning removes them after it.
+//! The file list of a large table is stored once per job, in pages that all of its stages share. Pages are ordinary
+//! documents. Like stage specifications, they are retained while the job that wrote them runs, and are garbage
+//! collected afterward.
 
 use std::collections::HashSet;
 
@@ -20,7 +21,7 @@ use crate::fault::Fault;
 /// The number of pages that are written at once.
 const CONCURRENT_PAGES: usize = 16;
 
-/// Writes the work documents of one job.
+/// Writes the stage specifications of one job.
 #[derive(Default)]
 pub struct WorkWriter(Mutex<WrittenPages>);
 
@@ -85,7 +86,7 @@ impl WrittenPages {
 
 /// Returns the content hash and the bytes of a document.
 fn encode<T: Serialize + ?Sized>(value: &T) -> Result<(String, Bytes), Fault> {
-    let bytes = Bytes::from(serde_json::to_vec(value).map_err(|e| Fault::internal(format!("write a file list: {e}")))?);
+    let bytes = Bytes::from(serde_json::to_vec(value).map_err(|e| Fault::internal(format!("failed to serialize a file list: {e}")))?);
     Ok((hash_bytes(&bytes), bytes))
 }
 

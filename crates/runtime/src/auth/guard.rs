@@ -1,5 +1,6 @@
-//! The layer over every service: it finds out who calls, asks the table, and refuses what is not allowed.
-//! A service behind it sees a [`Peer`] among the request's extensions.
+//! Authentication middleware: a tower layer that identifies the caller and checks the access control table.
+//!
+//! It wraps every gRPC service. The wrapped service finds an [`AuthenticatedPeer`] in the request's extensions.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,16 +19,16 @@ use super::{Line, Peer, Sparing};
 use crate::role::Role;
 use crate::secret::Secret;
 
-/// How callers prove who they are.
+/// The way in which a server authenticates its callers.
 #[derive(Debug, Clone)]
 pub enum Door {
-    /// By the secret of a cluster on loopback, or the secret of one role.
+    /// A bearer secret, for a cluster on loopback: either the cluster secret or the secret of one role.
     Secret(Arc<Secrets>),
-    /// By the certificate of their connection.
+    /// The client certificate of the TLS connection.
     Certificate,
 }
 
-/// A secret and those that come from it.
+/// The cluster secret and the per-role secrets derived from it.
 #[derive(Debug)]
 pub struct Secrets {
     all: Secret,
@@ -35,53 +36,54 @@ pub struct Secrets {
 }
 
 impl Door {
-    /// A door that the secret opens, and for one role the secret of that role.
+    /// Accepts `secret` for all roles, and each secret derived from it for its own role.
     pub fn secret(secret: &Secret) -> Self {
         let roles = Role::ALL.iter().map(|role| (*role, secret.of(*role))).collect();
         Self::Secret(Arc::new(Secrets { all: secret.clone(), roles }))
     }
 }
 
-/// What the listener knows of a connection: the peer of its certificate, if it showed one.
+/// Information that the listener attaches to every request of a connection.
 #[derive(Debug, Clone)]
 pub struct Origin {
-    /// Who, by the certificate.
+    /// The peer named in the client certificate, if one was presented.
     pub peer: Option<Peer>,
-    /// From where, for the log.
+    /// The remote address, for logging.
     pub address: String,
-    /// Until when.
+    /// The expiry time of the connection.
     pub validity: Validity,
 }
 
-/// Until when a connection is good: as long as its peer's certificate. A renewal over the connection moves
-/// that on, so that no work is interrupted.
+/// The expiry time of a connection, which is that of the peer's certificate.
+///
+/// Renewing the certificate over the connection extends it, so that running work is not interrupted.
 #[derive(Debug, Clone)]
 pub struct Validity(Arc<AtomicI64>);
 
 impl Validity {
-    /// For a connection without a certificate.
+    /// Creates an expiry time that is never reached, for connections without TLS.
     pub fn endless() -> Self {
         Self::until(i64::MAX)
     }
 
-    /// Until a time, seconds since 1970 UTC.
+    /// Expires at the given Unix time in seconds.
     pub fn until(seconds: i64) -> Self {
         Self(Arc::new(AtomicI64::new(seconds)))
     }
 
-    /// Moves the end on.
+    /// Extends the expiry to the given Unix time. It is never shortened.
     pub fn extend(&self, seconds: i64) {
         self.0.fetch_max(seconds, Ordering::Relaxed);
     }
 
-    /// Whether the end has passed.
+    /// Returns whether the connection has expired.
     pub fn is_over(&self) -> bool {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs() as i64);
         now > self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Puts a [`Guard`] before every service.
+/// A tower layer that wraps a service in an [`AuthMiddleware`].
 #[derive(Debug, Clone)]
 pub struct GuardLayer {
     door: Door,
@@ -89,7 +91,7 @@ pub struct GuardLayer {
 }
 
 impl GuardLayer {
-    /// For one server.
+    /// Creates the layer for one server.
     pub fn new(door: Door) -> Self {
         Self { door, sparing: Arc::default() }
     }
@@ -103,7 +105,7 @@ impl<S> Layer<S> for GuardLayer {
     }
 }
 
-/// Refuses calls that the table does not allow.
+/// Rejects calls that the access control table does not allow.
 #[derive(Debug, Clone)]
 pub struct Guard<S> {
     layer: GuardLayer,
@@ -126,7 +128,7 @@ where
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         match admit(&self.layer.door, &request) {
             Ok(peer) => {
-                // No service needs the secret, so none can leak it.
+                // No service needs the secret. Remove it so that none can leak it.
                 request.headers_mut().remove(http::header::AUTHORIZATION);
                 if let Some(peer) = peer {
                     request.extensions_mut().insert(peer);
@@ -137,8 +139,8 @@ where
                 let from = request.extensions().get::<Origin>().map_or("unknown", |o| o.address.as_str());
                 let (method, reason) = (request.uri().path(), status.message());
                 match self.layer.sparing.line() {
-                    Line::Full => warn!(method, from, reason, "call refused"),
-                    Line::Last => warn!(method, from, reason, "call refused; further ones are not logged for some seconds"),
+                    Line::Full => warn!(method, from, reason, "call rejected"),
+                    Line::Last => warn!(method, from, reason, "call rejected; further rejections are not logged for a few seconds"),
                     Line::None => {}
                 }
                 Box::pin(std::future::ready(Ok(status.into_http())))
@@ -147,7 +149,8 @@ where
     }
 }
 
-/// Who calls, if they may.
+/// Authenticates the caller and checks that it may call the method. Returns `None` for an anonymous call to an open
+/// method.
 fn admit(door: &Door, request: &http::Request<Body>) -> Result<Option<Peer>, Status> {
     let peer = identify(door, request);
     let access = allowed(request.uri().path());
@@ -169,18 +172,19 @@ fn refusal(peer: &Peer, access: Option<Access>, path: &str) -> String {
     match access {
         Some(Access::Roles(roles)) => {
             let given = if peer.roles.is_empty() { "none".to_owned() } else { names(peer.roles) };
-            format!("{path} is for the role {}; `{}` has {given}", names(roles), peer.name)
+            format!("{path} is for the role {}, but `{}` has {given}", names(roles), peer.name)
         }
-        Some(Access::Open) | None => format!("{path} is not a method that anyone may call"),
+        Some(Access::Open) | None => format!("{path} is not an allowed method"),
     }
 }
 
+/// Returns the caller's identity, or `None` if it presented no valid credentials.
 fn identify(door: &Door, request: &http::Request<Body>) -> Option<Peer> {
     match door {
         Door::Certificate => request.extensions().get::<Origin>()?.peer.clone(),
         Door::Secret(secrets) => {
             let given = request.headers().get(http::header::AUTHORIZATION)?.as_bytes();
-            // Every one is compared, so that the time does not tell which one failed.
+            // Compare against every secret, so that the timing does not reveal which one matched.
             let all = secrets.all.matches(given).then_some(Role::ALL);
             let role = secrets.roles.iter().fold(None, |found, (role, secret)| {
                 let matches = secret.matches(given);
@@ -228,7 +232,7 @@ mod tests {
         assert_eq!(check(&door, SUBMIT, None, None), Err(Code::Unauthenticated));
         assert_eq!(check(&door, "/x.Y/Z", None, None), Err(Code::Unauthenticated));
         assert_eq!(check(&door, ENROLL, None, None), Ok(None));
-        // A secret is no certificate.
+        // A secret is not accepted in place of a certificate.
         assert_eq!(check(&door, SUBMIT, Some(&Secret::given("s")), None), Err(Code::Unauthenticated));
     }
 

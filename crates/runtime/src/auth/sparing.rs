@@ -1,30 +1,29 @@
-//! A bounded number of log lines about strangers: whoever is refused a thousand times a second must not fill
-//! the disk with it.
+//! Rate limiting of log lines about rejected calls and connections, so that a flood of them cannot fill the disk.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Lines in each span of time.
+/// The maximum number of lines in one window.
 const LINES: u32 = 20;
 const SPAN: Duration = Duration::from_secs(10);
 
-/// What may be said about one refusal.
+/// The rate limiter's decision about one event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Line {
-    /// Log it.
+    /// Log the event.
     Full,
-    /// Log it, and that others will follow that are not logged.
+    /// Log the event, and mention that further events in this window are suppressed.
     Last,
-    /// Nothing.
+    /// Do not log the event.
     None,
 }
 
-/// Counts lines.
+/// A fixed-window rate limiter. It stores the start of the current window and the number of events in it.
 #[derive(Debug, Default)]
 pub struct Sparing(Mutex<Option<(Instant, u32)>>);
 
 impl Sparing {
-    /// What may be said now.
+    /// Counts an event and returns whether to log it.
     pub fn line(&self) -> Line {
         self.line_at(Instant::now())
     }

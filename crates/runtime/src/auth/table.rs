@@ -1,17 +1,17 @@
-//! Which role may call which method. What is not written here is refused, whoever asks.
+//! Access control table: the roles that may call each gRPC method. Unlisted methods are denied to every caller.
 
 use crate::role::Role::{self, Client, Coordinator, Worker};
 
-/// Who may call.
+/// The callers that may use a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Even a peer without a certificate: the method checks what it is given by itself.
+    /// Any caller, even without a certificate. The method checks its own credentials.
     Open,
-    /// Peers of these roles.
+    /// Callers with one of these roles.
     Roles(&'static [Role]),
 }
 
-/// The whole table.
+/// The access rule of every method, by gRPC path.
 const TABLE: &[(&str, Access)] = &[
     ("/sheaf.v1.JobService/SubmitJob", Access::Roles(&[Client])),
     ("/sheaf.v1.JobService/WatchJob", Access::Roles(&[Client])),
@@ -36,33 +36,34 @@ const TABLE: &[(&str, Access)] = &[
     ("/sheaf.v1.WorkerService/InferSchemas", Access::Roles(&[Worker])),
     ("/sheaf.v1.PeerService/FetchPartials", Access::Roles(&[Worker])),
     ("/sheaf.v1.PeerService/RelayPiece", Access::Roles(&[Worker])),
-    // Of the query engine's own protocol this is all: tasks for members at the coordinator, rows at workers.
+    // Only these Ballista and Arrow Flight methods are exposed: polling the coordinator for tasks, and fetching shuffle
+    // data from workers.
     ("/ballista.protobuf.SchedulerGrpc/PollWork", Access::Roles(&[Worker])),
     ("/arrow.flight.protocol.FlightService/DoGet", Access::Roles(&[Worker, Coordinator])),
     ("/arrow.flight.protocol.FlightService/DoAction", Access::Roles(&[Worker, Coordinator])),
-    // Needs a join token, which it checks.
+    // This method verifies a join token instead.
     ("/sheaf.v1.NodeService/EnrollNode", Access::Open),
     ("/sheaf.v1.NodeService/RenewCertificate", Access::Roles(&[Worker])),
     ("/grpc.health.v1.Health/Check", Access::Roles(&[Client, Worker, Coordinator])),
     ("/grpc.health.v1.Health/Watch", Access::Roles(&[Client, Worker, Coordinator])),
 ];
 
-/// Methods of `grpc.health.v1`, which is not among our own `.proto` files.
+/// The methods of `grpc.health.v1`, which is not one of Sheaf's own `.proto` files.
 pub const HEALTH_METHODS: &[&str] = &["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
 
-/// Methods of the query engine's own protocol that anyone may call.
+/// The Ballista and Arrow Flight methods that the table lists.
 pub const ENGINE_METHODS: &[&str] = &[
     "/ballista.protobuf.SchedulerGrpc/PollWork",
     "/arrow.flight.protocol.FlightService/DoGet",
     "/arrow.flight.protocol.FlightService/DoAction",
 ];
 
-/// Who may call a method (its path); `None`: nobody.
+/// Returns the access rule for a gRPC path, or `None` if nobody may call it.
 pub fn allowed(path: &str) -> Option<Access> {
     TABLE.iter().find(|(method, _)| *method == path).map(|(_, access)| *access)
 }
 
-/// The methods of the table.
+/// Returns the paths of all methods in the table.
 pub fn listed() -> impl Iterator<Item = &'static str> {
     TABLE.iter().map(|(method, _)| *method)
 }
@@ -77,7 +78,7 @@ mod tests {
         let mut table: Vec<&str> = listed().collect();
         ours.sort_unstable();
         table.sort_unstable();
-        assert_eq!(table, ours, "a method needs a line in the table, and a line its method");
+        assert_eq!(table, ours, "every method needs one entry in the table, and every entry a method");
     }
 
     #[test]

@@ -1,6 +1,7 @@
-//! One connection: resolve the name, connect, shake hands, and wait for the other side's first bytes. A
-//! server says its HTTP/2 settings first, so those bytes mean that it accepted us; under TLS 1.3 a refused
-//! certificate shows nowhere earlier.
+//! Connection establishment: DNS lookup, TCP connect, TLS handshake, and a wait for the server's first bytes.
+//!
+//! An HTTP/2 server starts by sending its settings, so those bytes confirm that it accepted the connection. With TLS
+//! 1.3, a client cannot learn any earlier that its certificate was rejected.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,12 +19,12 @@ use super::wire::Wire;
 use crate::role::Role;
 use crate::tls::{Leaf, TlsFiles, client_config, joining_config, peer_config};
 
-/// For each address that a name resolves to.
+/// The TCP connect timeout for each address that a host name resolves to.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// For TLS and the first word.
+/// The timeout for the TLS handshake and the server's first bytes together.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Makes connections to one place.
+/// Opens connections to one address.
 pub struct Dialer {
     authority: Authority,
     port: u16,
@@ -31,36 +32,36 @@ pub struct Dialer {
 }
 
 enum How {
-    /// Loopback, as it is.
+    /// No encryption. Only allowed on loopback.
     Plain,
-    /// A worker's certificate, wherever the worker is.
+    /// TLS to a worker, whose certificate need not name its host.
     Peer(TlsFiles),
-    /// The files are read at each connection: a renewed certificate is used from the next one on.
+    /// TLS to a coordinator. The files are read for each connection, so that a renewed certificate is picked up.
     Tls(TlsFiles),
-    /// A fixed configuration.
+    /// TLS for enrollment, with a pinned certificate authority and no client certificate.
     Joining(Arc<ClientConfig>),
 }
 
 impl Dialer {
-    /// Without TLS; loopback only.
+    /// Creates a dialer without TLS, which only connects to loopback addresses.
     pub fn plain(address: &str) -> Result<Self, ConnectError> {
         Self::new(address, How::Plain)
     }
 
-    /// With certificates.
+    /// Creates a dialer that connects to a coordinator with mutual TLS.
     pub fn tls(address: &str, files: &TlsFiles) -> Result<Self, ConnectError> {
-        // Read once now, so that what is wrong with them is not said to be the network's fault.
+        // Validate the files now, so that a problem with them is not reported as a network error.
         client_config(files)?;
         Self::new(address, How::Tls(files.clone()))
     }
 
-    /// To a worker, with certificates.
+    /// Creates a dialer that connects to a worker with mutual TLS.
     pub fn peer(address: &str, files: &TlsFiles) -> Result<Self, ConnectError> {
         peer_config(files)?;
         Self::new(address, How::Peer(files.clone()))
     }
 
-    /// With trust in an authority by its fingerprint.
+    /// Creates a dialer that trusts the certificate authority with this fingerprint.
     pub fn joining(address: &str, fingerprint: &str) -> Result<Self, ConnectError> {
         Self::new(address, How::Joining(Arc::new(joining_config(fingerprint)?)))
     }
@@ -75,7 +76,7 @@ impl Dialer {
         Ok(Self { authority, port, how })
     }
 
-    /// `HOST:PORT`.
+    /// Returns the address as `HOST:PORT`.
     pub fn address(&self) -> &str {
         self.authority.as_str()
     }
@@ -84,18 +85,19 @@ impl Dialer {
         self.authority.host().trim_start_matches('[').trim_end_matches(']')
     }
 
-    /// Makes a connection.
+    /// Opens a connection.
     pub async fn dial(&self) -> Result<TokioIo<Wire>, ConnectError> {
         let stream = self.reach().await?;
         let shaking = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.shake(stream));
         let wire = shaking.await.map_err(|_| {
-            let hint = if matches!(self.how, How::Plain) { "; is TLS wanted there?" } else { "" };
+            let hint = if matches!(self.how, How::Plain) { "; check whether it requires TLS" } else { "" };
             let seconds = HANDSHAKE_TIMEOUT.as_secs();
-            self.unreachable(format!("it accepted the connection and then said nothing for {seconds} s{hint}"))
+            self.unreachable(format!("it accepted the connection but sent nothing for {seconds} s{hint}"))
         })?;
         Ok(TokioIo::new(wire?))
     }
 
+    /// Tries each address of the host in turn, and returns the first TCP connection that succeeds.
     async fn reach(&self) -> Result<TcpStream, ConnectError> {
         let addresses = tokio::net::lookup_host((self.host(), self.port)).await.map_err(|e| self.unreachable(e.to_string()))?;
         let mut last = format!("`{}` resolves to no address", self.host());
@@ -109,12 +111,13 @@ impl Dialer {
                     return Ok(stream);
                 }
                 Ok(Err(error)) => last = error.to_string(),
-                Err(_) => last = format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
+                Err(_) => last = format!("timed out after {} s", CONNECT_TIMEOUT.as_secs()),
             }
         }
         Err(self.unreachable(last))
     }
 
+    /// Performs the TLS handshake, if any, checks the server's role, and waits for its first bytes.
     async fn shake(&self, stream: TcpStream) -> Result<Wire, ConnectError> {
         let config = match &self.how {
             How::Plain => return self.first_word(Wire::plain(stream)).await,
@@ -128,7 +131,7 @@ impl Dialer {
         let leaf = certificate.map(Leaf::read).transpose().map_err(|reason| self.untrusted(reason))?;
         let wanted = if matches!(self.how, How::Peer(_)) { Role::Worker } else { Role::Coordinator };
         if leaf.as_ref().and_then(|leaf| leaf.role) != Some(wanted) {
-            let name = leaf.map_or_else(|| "nobody".to_owned(), |leaf| format!("`{}`", leaf.name));
+            let name = leaf.map_or_else(|| "none".to_owned(), |leaf| format!("`{}`", leaf.name));
             return Err(self.untrusted(format!("its certificate ({name}) is not for the role {wanted}")));
         }
         self.first_word(Wire::tls(stream)).await
@@ -139,18 +142,18 @@ impl Dialer {
         Ok(wire)
     }
 
-    /// What a broken handshake means.
+    /// Converts an I/O error during the handshake to a [`ConnectError`].
     fn broken(&self, error: &std::io::Error) -> ConnectError {
         let Some(tls) = error.get_ref().and_then(|e| e.downcast_ref::<Error>()) else {
             return self.unreachable(match error.kind() {
-                std::io::ErrorKind::UnexpectedEof => "it closed the connection at once; is TLS wanted there, or not?".to_owned(),
+                std::io::ErrorKind::UnexpectedEof => "it closed the connection immediately; check that both sides use TLS or that neither does".to_owned(),
                 _ => error.to_string(),
             });
         };
         match tls {
-            Error::InvalidCertificate(reason) => self.untrusted(format!("its certificate does not hold ({reason})")),
+            Error::InvalidCertificate(reason) => self.untrusted(format!("its certificate is invalid ({reason})")),
             Error::AlertReceived(alert) => self.refused(advice(*alert)),
-            Error::InvalidMessage(_) => self.unreachable(format!("it does not speak TLS ({tls})")),
+            Error::InvalidMessage(_) => self.unreachable(format!("it does not use TLS ({tls})")),
             other => self.unreachable(other.to_string()),
         }
     }
@@ -172,11 +175,11 @@ impl Dialer {
     }
 }
 
-/// What an alert means for whoever got it.
+/// Returns an explanation of a TLS alert from the server.
 fn advice(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::UnknownCA | AlertDescription::DecryptError | AlertDescription::BadCertificate => {
-            "this certificate is of another authority than the cluster's".to_owned()
+            "the client certificate was not issued by the cluster's certificate authority".to_owned()
         }
         AlertDescription::CertificateExpired => {
             "this certificate has expired; issue a new one with `sheaf pki issue`, or join again with a new token".to_owned()

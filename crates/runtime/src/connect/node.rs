@@ -1,5 +1,7 @@
-//! A node's own side: joins with a token, keeps its key and certificate in its state folder, and has the
-//! certificate renewed once a day over the connection that it works on.
+//! Node enrollment and certificate renewal.
+//!
+//! A node exchanges a join token for a certificate, and stores it with its key in its state directory. It renews the
+//! certificate at least once a day over its existing connection to the coordinator.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -21,51 +23,51 @@ use crate::pki::{PkiError, Token, TokenError, unix_now, write_over};
 use crate::role::Role;
 use crate::tls::{Leaf, TlsError, TlsFiles, certificates, fingerprint};
 
-/// Key and certificate in one file, so that a renewal replaces both at once.
+/// The key and the certificate share one file, so that a renewal replaces both atomically.
 const NODE_FILE: &str = "node.pem";
-/// The authority's certificates.
+/// The file with the CA certificates.
 const CA_FILE: &str = "ca.pem";
-/// Age at which a certificate is renewed at the latest, seconds.
+/// The maximum age of a certificate before it is renewed, in seconds.
 const DAY: i64 = 86_400;
-/// Longest sleep before the clock is looked at again: a machine may be suspended meanwhile.
+/// The maximum time to sleep between checks of the wall clock, because the machine may be suspended in the meantime.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
-/// Wait after a renewal that failed; a tenth of what is left if that is less.
+/// The delay after a failed renewal. A tenth of the certificate's remaining lifetime is used if that is shorter.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// Why a node could not join, by what to do.
+/// An error while enrolling a node.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum JoinError {
-    /// Look at the network or the address.
+    /// Connecting to the coordinator failed.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// Make another token.
+    /// The join token is invalid.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// The coordinator did not give a certificate.
-    #[error("the coordinator at {address} gave no certificate: {reason}")]
+    /// The coordinator did not issue a certificate.
+    #[error("the coordinator at {address} did not issue a certificate: {reason}")]
     Refused {
-        /// Where.
+        /// The coordinator's address.
         address: String,
-        /// Its words.
+        /// The cause, usually the coordinator's error message.
         reason: String,
-        /// Whether the same may work later.
+        /// Whether a later attempt may succeed.
         retry: bool,
     },
-    /// Look at the state folder.
+    /// The files in the state directory cannot be read or written.
     #[error(transparent)]
     State(#[from] PkiError),
-    /// Look at the token file.
+    /// The token file cannot be read.
     #[error("read the token file {}: {reason}", path.display())]
     TokenFile {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         reason: String,
     },
 }
 
 impl JoinError {
-    /// Whether the same may work later.
+    /// Returns whether a later attempt may succeed.
     pub fn retry(&self) -> bool {
         match self {
             Self::Connect(error) => error.retry(),
@@ -74,7 +76,7 @@ impl JoinError {
         }
     }
 
-    /// What a program exits with.
+    /// Returns the process exit code for this error.
     pub fn exit(&self) -> Exit {
         match self {
             Self::Connect(error) => error.exit(),
@@ -85,8 +87,10 @@ impl JoinError {
     }
 }
 
-/// A target with a certificate of this node's own: the one in its state folder if it still holds, else a
-/// new one for the token. A restart therefore needs no second token, and a token that was used can be thrown away.
+/// Returns a connection target that uses this node's certificate, enrolling with the join token if necessary.
+///
+/// A valid certificate in the `state` directory is reused. A restart therefore needs no new token, and a used token
+/// file can be deleted.
 pub async fn join(address: &str, token_file: &Path, name: &str, state: &Path) -> Result<Target, JoinError> {
     let files = TlsFiles { ca: state.join(CA_FILE), certificate: state.join(NODE_FILE), key: state.join(NODE_FILE) };
     match std::fs::read_to_string(token_file) {
@@ -102,8 +106,8 @@ pub async fn join(address: &str, token_file: &Path, name: &str, state: &Path) ->
     Ok(Target { address: address.to_owned(), trust: Trust::Tls(files) })
 }
 
-/// As [`join`], again and again while the coordinator is away: a worker may be started before it. Gives up
-/// after so long, if that is said.
+/// Calls [`join`], retrying with backoff while the coordinator is unavailable, so that a worker can start before its
+/// coordinator. Stops retrying after `timeout`, if given.
 pub async fn join_patiently(
     address: &str,
     token_file: &Path,
@@ -126,24 +130,24 @@ pub async fn join_patiently(
     }
 }
 
-/// Whether the files are good for the token's cluster. Missing, expired or of another cluster: no.
+/// Returns whether the stored certificate exists, is valid, and belongs to the token's cluster.
 fn holds(files: &TlsFiles, token: &Token) -> Result<bool, JoinError> {
     if !files.certificate.exists() || !files.ca.exists() {
         return Ok(false);
     }
-    if !certificates("authority's certificate", &files.ca)
+    if !certificates("CA certificate", &files.ca)
         .map_err(PkiError::from)?
         .iter()
         .any(|c| fingerprint(c) == token.authority())
     {
-        info!("the certificate kept here is of another cluster; joining with the token");
+        info!("the stored certificate belongs to another cluster; enrolling with the token");
         return Ok(false);
     }
     match files.check(token.role()) {
         Ok(_) => Ok(true),
         Err(error @ (TlsError::Read { .. } | TlsError::Exposed { .. })) => Err(PkiError::from(error).into()),
         Err(error) => {
-            info!(%error, "the certificate kept here is not used; joining with the token");
+            info!(%error, "the stored certificate is not usable; enrolling with the token");
             Ok(false)
         }
     }
@@ -160,21 +164,23 @@ async fn enroll(address: &str, token: &Token, name: &str, state: &Path, files: &
     let authority = answer.authority.as_bytes();
     let pinned = CertificateDer::pem_slice_iter(authority).filter_map(Result::ok).any(|c| fingerprint(&c) == token.authority());
     if !pinned {
-        return Err(refused("it names another authority than the token".to_owned(), false));
+        return Err(refused("its certificate authority does not match the token".to_owned(), false));
     }
     keep(files, &answer.authority, &answer.certificate, &key, token.role())?;
     info!(name, "enrolled");
     Ok(())
 }
 
-/// A fresh key and a signing request for it. The authority decides what the certificate says.
+/// Generates a key and a signing request for it. The request is otherwise empty, because the CA determines the
+/// certificate's content.
 fn new_key() -> Result<(KeyPair, Vec<u8>), PkiError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let request = CertificateParams::default().serialize_request(&key)?.der().to_vec();
     Ok((key, request))
 }
 
-/// Keeps what was issued, if it is good: checked beside the old files before it takes their place.
+/// Stores a newly issued certificate. The new files are validated under temporary names before they replace the old
+/// ones.
 fn keep(files: &TlsFiles, authority: &str, certificate: &str, key: &KeyPair, role: Role) -> Result<Leaf, PkiError> {
     let (node, ca) = (files.certificate.with_extension("candidate"), files.ca.with_extension("candidate"));
     let both = format!("{certificate}{}", key.serialize_pem());
@@ -188,8 +194,9 @@ fn keep(files: &TlsFiles, authority: &str, certificate: &str, key: &KeyPair, rol
     Ok(leaf)
 }
 
-/// Renews the certificate of an enrolled node over its connection until the handle is dropped. A node with
-/// certificates that somebody put there (certificate and key in two files) is left alone.
+/// Spawns a task that renews an enrolled node's certificate over `channel` until the handle is dropped.
+///
+/// Returns `None` for a manually provisioned certificate, which is recognized by its key being in a separate file.
 pub(crate) fn keep_renewed(files: &TlsFiles, channel: Channel) -> Option<AbortOnDropHandle<()>> {
     if files.certificate != files.key {
         return None;
@@ -208,7 +215,7 @@ async fn renew_for_ever(files: TlsFiles, mut client: NodeServiceClient<Channel>)
                     match renew(&files, &material.leaf, &mut client).await {
                         Ok(leaf) => {
                             info!(name = leaf.name, valid_s = leaf.not_after - now, "certificate renewed");
-                            // Even with a clock that is far off this asks no more often.
+                            // Wait at least a second, so that a wrong clock cannot cause a busy loop.
                             due(&leaf, now).max(Duration::from_secs(1))
                         }
                         Err(error) => {
@@ -237,7 +244,8 @@ async fn renew(files: &TlsFiles, old: &Leaf, client: &mut NodeServiceClient<Chan
     keep(files, &answer.authority, &answer.certificate, &key, role).map_err(|e| e.to_string())
 }
 
-/// How long until two thirds of a certificate's life have passed, or a day.
+/// Returns the time until renewal is due: after two thirds of the certificate's lifetime or after a day, whichever
+/// comes first.
 fn due(leaf: &Leaf, now: i64) -> Duration {
     let issued = leaf.not_before + BACKDATED;
     let life = leaf.not_after - issued;

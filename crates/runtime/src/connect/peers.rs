@@ -1,23 +1,24 @@
-//! Connections to workers, for shuffle data and partials: by the same trust as all else in the cluster.
+//! Connections to workers, for shuffle data and partials. They use the same credentials as all other cluster traffic.
 
 use tonic::Status;
 
 use super::{Channel, ConnectError, Target, Trust, connect_peer};
 use crate::role::Role;
 
-/// Reaches the workers of a cluster.
+/// Opens connections to the workers of a cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterPeers {
     trust: Trust,
 }
 
 impl ClusterPeers {
-    /// For a worker: it shows others what they show it.
+    /// Creates the connector of a worker, which presents its own credentials.
     pub fn of_worker(trust: Trust) -> Self {
         Self { trust }
     }
 
-    /// For a coordinator, which holds the whole secret where there is one: workers know theirs.
+    /// Creates the connector of a coordinator. Workers only know the secret of their role, so it derives that one from
+    /// the cluster secret.
     pub fn of_coordinator(trust: Trust) -> Self {
         match trust {
             Trust::Secret(secret) => Self { trust: Trust::Secret(secret.of(Role::Worker)) },
@@ -32,7 +33,7 @@ impl ClusterPeers {
     }
 }
 
-/// The error in words about a worker; those of its own are about coordinators.
+/// Formats an error for a connection to a worker. The `Display` text of [`ConnectError`] refers to a coordinator.
 fn of_worker(error: &ConnectError) -> String {
     match error {
         ConnectError::Unreachable { address, reason } => format!("the worker at {address} cannot be reached: {reason}"),

@@ -1,5 +1,5 @@
-//! The stream under a connection of either side, plain or encrypted, that can wait for its first bytes without
-//! losing them.
+//! Transport stream: plain TCP or TLS, on the client or the server side. It can wait for the peer's first bytes and
+//! buffer them for the next read.
 
 use std::io;
 use std::pin::Pin;
@@ -9,10 +9,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-/// Larger than the settings of any server; more is simply read later.
+/// The buffer size for the first bytes, which is enough for an HTTP/2 settings frame. Further bytes are read later.
 const FIRST_BYTES: usize = 512;
 
-/// A connected stream.
+/// A connected TCP or TLS stream.
 pub struct Wire {
     stream: Stream,
     first: Vec<u8>,
@@ -24,17 +24,17 @@ enum Stream {
 }
 
 impl Wire {
-    /// Over TCP as it is.
+    /// Wraps an unencrypted TCP stream.
     pub fn plain(stream: TcpStream) -> Self {
         Self { stream: Stream::Plain(stream), first: Vec::new() }
     }
 
-    /// Over TLS, whichever side of it this is.
+    /// Wraps a client or server TLS stream.
     pub fn tls(stream: impl Into<TlsStream<TcpStream>>) -> Self {
         Self { stream: Stream::Tls(Box::new(stream.into())), first: Vec::new() }
     }
 
-    /// Waits for the other side's first bytes; reading gives them first.
+    /// Waits for the peer's first bytes, and buffers them for the next read.
     pub async fn wait_for_first(&mut self) -> io::Result<()> {
         let mut first = vec![0; FIRST_BYTES];
         let read = self.stream.read(&mut first).await?;

@@ -1,4 +1,7 @@
-//! Metrics whose labels are names that operators have given: of models, their columns, triggers. Never what a caller says.
+//! Metrics with dynamic label values, such as the names of models, columns and triggers.
+//!
+//! The values are names that operators have chosen. They never come from a request, which keeps the number of series
+//! bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -13,10 +16,10 @@ use sheaf_records::observation::Observation;
 
 use super::{Exposition, Level, Spans};
 
-/// Figures of one model that are shown.
+/// The maximum number of monitoring series exported for one observation of a model.
 const MOST_FIGURES: usize = 2000;
 
-/// One metric for each set of values of its labels.
+/// A metric family with `N` labels. A series is created when its label values are first used.
 #[derive(Debug)]
 pub struct Named<M, const N: usize> {
     family: Family<Vec<(&'static str, String)>, M>,
@@ -24,7 +27,7 @@ pub struct Named<M, const N: usize> {
 }
 
 impl<M: Default + Clone, const N: usize> Named<M, N> {
-    /// Of these values.
+    /// Returns the metric for these label values.
     pub fn of(&self, values: [&str; N]) -> M {
         self.family.get_or_create(&self.labelled(values)).clone()
     }
@@ -50,7 +53,7 @@ impl EncodeMetric for Spans {
 }
 
 impl Exposition {
-    /// A metric with such labels.
+    /// Registers a metric family with dynamic label values.
     pub fn named<M: Default + Clone + Metric + TypedMetric, const N: usize>(
         &mut self,
         name: &str,
@@ -61,10 +64,10 @@ impl Exposition {
     }
 }
 
-/// The version whose figures are shown, and their columns and names.
+/// The model version whose metrics are exported, and the (column, metric name) pair of each series.
 type Shown = (String, BTreeSet<(String, String)>);
 
-/// The newest figures of models at work.
+/// The latest monitoring results of models in production, exported as gauges.
 #[derive(Debug)]
 pub struct Figures {
     values: Named<Gauge<f64, AtomicU64>, 3>,
@@ -74,17 +77,18 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// None so far.
+    /// Registers the gauges, without any series.
     pub fn new(e: &mut Exposition) -> Self {
         Self {
-            values: e.named("monitor_value", "The newest value of a figure", ["model", "column", "metric"]),
-            broken: e.named("monitor_limits_broken", "Limits that were broken when they were last judged", ["model"]),
-            at: e.named("monitor_timestamp_seconds", "Time of the newest observation", ["model"]),
+            values: e.named("monitor_value", "The latest value of a monitoring metric", ["model", "column", "metric"]),
+            broken: e.named("monitor_limits_broken", "The number of thresholds that were violated at their last evaluation", ["model"]),
+            at: e.named("monitor_timestamp_seconds", "Time of the latest observation", ["model"]),
             shown: Mutex::default(),
         }
     }
 
-    /// Shows an observation. Figures that it lacks stay, unless they are another version's.
+    /// Exports an observation. Earlier series that it lacks are retained, unless the model version changed or there are
+    /// too many.
     pub fn show(&self, model: &str, seen: &Observation) {
         let mut all = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
         let (version, shown) = all.entry(model.to_owned()).or_default();

@@ -1,5 +1,6 @@
-//! The authority: made once, then issues certificates. What a certificate says is decided here; a request
-//! contributes its public key and nothing else.
+//! Certificate authority (CA): creates the root certificate and issues node certificates, using `rcgen`.
+//!
+//! The CA alone determines the content of a certificate. A signing request only contributes its public key.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -19,40 +20,40 @@ use crate::role::Role;
 use crate::secret::{hex, random};
 use crate::tls::{Leaf, ROLE_URI, certificates, fingerprint, key};
 
-/// The authority's certificate in its folder.
+/// The file name of the CA certificate.
 pub const CA_CERTIFICATE: &str = "ca.pem";
-/// The authority's key in its folder.
+/// The file name of the CA key.
 pub const CA_KEY: &str = "ca.key";
 
-/// Certificates are good from a little before they were made: clocks differ.
+/// Certificates are backdated by this many seconds to tolerate clock skew.
 pub(crate) const BACKDATED: i64 = 300;
-/// Longest life of a certificate that is issued.
+/// The maximum lifetime of an issued certificate.
 const MAX_LIFE: Duration = Duration::from_secs(825 * 86_400);
-/// Largest signing request; ours has 250 bytes.
+/// The maximum size of a signing request. Sheaf's own requests have about 250 bytes.
 const MAX_REQUEST_BYTES: usize = 4096;
 
-/// What a certificate is to say.
+/// The content of a certificate to issue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Order {
-    /// What its holder is.
+    /// The holder's role.
     pub role: Role,
-    /// What people call it.
+    /// The holder's name, stored as the common name.
     pub name: String,
-    /// DNS names and addresses by which it is reached; a coordinator has at least one.
+    /// The DNS names and IP addresses of the holder. A coordinator needs at least one.
     pub hosts: Vec<String>,
-    /// How long it is valid, from now on.
+    /// The lifetime, starting now.
     pub life: Duration,
 }
 
-/// A certificate with its key, as PEM.
+/// A certificate and its private key, in PEM format.
 pub struct Issued {
     /// The certificate.
     pub certificate: String,
-    /// Its key.
+    /// The private key.
     pub key: String,
 }
 
-/// An authority whose key is at hand.
+/// A certificate authority with its private key loaded.
 pub struct Authority {
     certificate: CertificateDer<'static>,
     leaf: Leaf,
@@ -67,7 +68,7 @@ impl std::fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// Makes an authority in a folder. One that is there is never overwritten.
+    /// Creates a CA in `dir`. Fails if one already exists there.
     pub fn init(dir: &Path, name: &str, life: Duration) -> Result<Self, PkiError> {
         check_name(name)?;
         let (key_path, path) = (dir.join(CA_KEY), dir.join(CA_CERTIFICATE));
@@ -85,10 +86,10 @@ impl Authority {
         Self::open(dir)
     }
 
-    /// Opens the authority of a folder.
+    /// Loads and validates the CA in `dir`.
     pub fn open(dir: &Path) -> Result<Self, PkiError> {
         let not_ours = |reason: String| PkiError::NotOurs { path: dir.to_owned(), reason };
-        let mut found = certificates("authority's certificate", &dir.join(CA_CERTIFICATE))?;
+        let mut found = certificates("CA certificate", &dir.join(CA_CERTIFICATE))?;
         if found.len() != 1 {
             return Err(not_ours(format!("{CA_CERTIFICATE} holds {} certificates instead of one", found.len())));
         }
@@ -96,52 +97,52 @@ impl Authority {
         let leaf = Leaf::read(&certificate).map_err(&not_ours)?;
         let der = key(&dir.join(CA_KEY))?;
         let pair = KeyPair::from_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256)
-            .map_err(|_| not_ours(format!("{CA_KEY} is not an ECDSA P-256 key; make an authority with `sheaf pki init`")))?;
+            .map_err(|_| not_ours(format!("{CA_KEY} is not an ECDSA P-256 key; create a certificate authority with `sheaf pki init`")))?;
         if public_key(&certificate).map_err(&not_ours)? != pair.der_bytes() {
             return Err(not_ours(format!("{CA_KEY} does not belong to {CA_CERTIFICATE}")));
         }
         let now = unix_now();
         if now < leaf.not_before || now > leaf.not_after {
-            return Err(not_ours("its certificate has expired or is not valid yet; look at this machine's clock".to_owned()));
+            return Err(not_ours("its certificate has expired or is not valid yet; check this machine's clock".to_owned()));
         }
         let issuer = Issuer::from_ca_cert_der(&certificate, pair)?;
         let pem = pem(&certificate);
         Ok(Self { certificate, leaf, issuer, pem })
     }
 
-    /// What its certificate says.
+    /// Returns the parsed CA certificate.
     pub fn leaf(&self) -> &Leaf {
         &self.leaf
     }
 
-    /// SHA-256 of its certificate, hex: what a join token pins.
+    /// Returns the hex SHA-256 digest of the CA certificate, which join tokens pin.
     pub fn fingerprint(&self) -> String {
         fingerprint(&self.certificate)
     }
 
-    /// Its certificate as PEM.
+    /// Returns the CA certificate in PEM format.
     pub fn pem(&self) -> &str {
         &self.pem
     }
 
-    /// A key and a certificate for it.
+    /// Generates a key and issues a certificate for it.
     pub fn issue(&self, order: &Order) -> Result<Issued, PkiError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = self.params(order, unix_now())?.signed_by(&key, &self.issuer)?;
         Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 
-    /// A certificate for the key of a request. The request's own wishes are not looked at.
+    /// Issues a certificate for the public key in `request`. All other fields of the request are ignored.
     pub fn sign(&self, request: &NodeRequest, order: &Order) -> Result<String, PkiError> {
         Ok(self.params(order, unix_now())?.signed_by(&request.0.public_key, &self.issuer)?.pem())
     }
 
-    /// Signs bytes with the authority's key. The caller's first bytes say what for.
+    /// Signs bytes with the CA key. The caller must prefix them with a domain separator.
     pub(super) fn sign_bytes(&self, bytes: &[u8]) -> Result<Vec<u8>, PkiError> {
         Ok(self.issuer.key().sign(bytes)?)
     }
 
-    /// The authority's public key, as signatures are verified with it.
+    /// Returns the CA's public key, for verifying signatures.
     pub(super) fn public_key(&self) -> &[u8] {
         self.issuer.key().der_bytes()
     }
@@ -152,9 +153,9 @@ impl Authority {
             return Err(PkiError::Order(format!("a certificate is valid for up to {} days", MAX_LIFE.as_secs() / 86_400)));
         }
         if order.role == Role::Coordinator && order.hosts.is_empty() {
-            return Err(PkiError::Order("a coordinator's certificate names the hosts it is reached by: give --host".to_owned()));
+            return Err(PkiError::Order("a coordinator's certificate needs at least one host name or address; give --host".to_owned()));
         }
-        // Nothing outlives the authority.
+        // A certificate must not outlive the CA.
         let left = Duration::from_secs((self.leaf.not_after - now).max(0) as u64);
         let mut params = blank(&order.name, now, order.life.min(left))?;
         let role = format!("{ROLE_URI}{}", order.role);
@@ -162,7 +163,7 @@ impl Authority {
         params.subject_alt_names.push(SanType::URI(role.try_into()?));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        // Workers serve rows of queries to each other.
+        // Workers also act as servers, for shuffle data and partials.
         if order.role != Role::Client {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
@@ -171,12 +172,12 @@ impl Authority {
     }
 }
 
-/// A verified signing request: whoever made it has the private key.
+/// A certificate signing request whose signature is verified, which proves that its sender has the private key.
 #[derive(Debug)]
 pub struct NodeRequest(CertificateSigningRequestParams);
 
 impl NodeRequest {
-    /// Reads a request (DER) and verifies its signature.
+    /// Parses a DER-encoded request and verifies its signature.
     pub fn read(bytes: &[u8]) -> Result<Self, PkiError> {
         if bytes.len() > MAX_REQUEST_BYTES {
             return Err(PkiError::Order(format!("a signing request has at most {MAX_REQUEST_BYTES} bytes, not {}", bytes.len())));
@@ -184,17 +185,18 @@ impl NodeRequest {
         let request = CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(bytes))
             .map_err(|e| PkiError::Order(format!("malformed signing request: {e}")))?;
         if request.public_key.algorithm() != &PKCS_ECDSA_P256_SHA256 {
-            return Err(PkiError::Order("a node's key is ECDSA P-256".to_owned()));
+            return Err(PkiError::Order("a node's key must be ECDSA P-256".to_owned()));
         }
         Ok(Self(request))
     }
 
-    /// SHA-256 of its public key, hex.
+    /// Returns the hex SHA-256 digest of the request's public key.
     pub fn key_digest(&self) -> String {
         hex(&Sha256::digest(self.0.public_key.der_bytes()))
     }
 }
 
+/// Returns certificate parameters with a subject, a validity period and a random serial number.
 fn blank(name: &str, now: i64, life: Duration) -> Result<CertificateParams, PkiError> {
     let mut params = CertificateParams::default();
     let mut subject = DistinguishedName::new();
@@ -202,8 +204,8 @@ fn blank(name: &str, now: i64, life: Duration) -> Result<CertificateParams, PkiE
     params.distinguished_name = subject;
     params.not_before = moment(now - BACKDATED)?.to_datetime();
     params.not_after = moment(now.saturating_add(i64::try_from(life.as_secs()).unwrap_or(i64::MAX)))?.to_datetime();
-    let mut serial: [u8; 16] = random().map_err(|e| PkiError::Library(format!("draw a serial number: {e}")))?;
-    // Positive, and of full length.
+    let mut serial: [u8; 16] = random().map_err(|e| PkiError::Library(format!("generate a serial number: {e}")))?;
+    // Make the serial number positive and exactly 16 bytes long.
     serial[0] = serial[0] & 0x7f | 0x40;
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     Ok(params)
@@ -224,19 +226,19 @@ fn host_name(host: &str) -> Result<SanType, PkiError> {
     };
     let labels = host.strip_prefix("*.").unwrap_or(host);
     if host.len() > 253 || !labels.split('.').all(legal) {
-        return Err(PkiError::Order(format!("`{host}` is neither a DNS name nor an address (without port)")));
+        return Err(PkiError::Order(format!("`{host}` is neither a DNS name nor an IP address (omit the port)")));
     }
     Ok(SanType::DnsName(host.try_into()?))
 }
 
-/// Names stand in certificates, file names and logs.
+/// Checks that a name is safe to use in certificates, file names and logs.
 fn check_name(name: &str) -> Result<(), PkiError> {
     let legal = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
     if (1..=63).contains(&name.len()) && name.bytes().all(legal) && !name.starts_with('.') {
         return Ok(());
     }
     Err(PkiError::Order(format!(
-        "`{}` is no name: 1 to 63 letters, digits, `-`, `_` and `.`, not starting with a dot",
+        "invalid name `{}`; use 1 to 63 letters, digits, `-`, `_` and `.`, not starting with a dot",
         name.escape_debug()
     )))
 }

@@ -1,4 +1,4 @@
-//! Files of keys and certificates: readable by their owner alone where they hold a key, never half written.
+//! File I/O for keys and certificates, with restricted permissions and atomic replacement.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -7,12 +7,12 @@ use std::path::Path;
 
 use super::PkiError;
 
-/// Makes a folder that only its owner enters; one that exists stays as it is.
+/// Creates a directory with mode 0700. An existing directory is left unchanged.
 pub(crate) fn folder(path: &Path) -> Result<(), PkiError> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|e| failed(path, &e))
 }
 
-/// Writes a new file; one that exists is an error.
+/// Writes a new file with the given mode. Fails if the file exists.
 pub fn write_new(path: &Path, mode: u32, text: &str) -> Result<(), PkiError> {
     let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     let mut file = file.map_err(|e| match e.kind() {
@@ -22,14 +22,14 @@ pub fn write_new(path: &Path, mode: u32, text: &str) -> Result<(), PkiError> {
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(|e| failed(path, &e))
 }
 
-/// Writes a file in one piece: readers see the old content or the new one.
+/// Replaces a file atomically, so that readers see either the old or the new content.
 pub fn write_over(path: &Path, mode: u32, text: &str) -> Result<(), PkiError> {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
     let temporary = Path::new(&name);
     match std::fs::remove_file(temporary) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(temporary, &error)),
-        // Left by a run that was killed here, or not there.
+        // The file did not exist, or was left behind by a killed process and is now removed.
         _ => {}
     }
     write_new(temporary, mode, text)?;

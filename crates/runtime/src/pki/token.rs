@@ -1,6 +1,8 @@
-//! One-time join tokens: `sheaf1.PAYLOAD.SIGNATURE`. The payload names the role, the time it is good for and
-//! the authority by its fingerprint; the authority's key signs it, so that making one needs no running
-//! cluster and verifying one needs no list. That it works once is the durable log's business.
+//! One-time join tokens, in the format `sheaf1.PAYLOAD.SIGNATURE`.
+//!
+//! The payload holds the role, the validity period and the fingerprint of the certificate authority (CA), and is signed
+//! with the CA key. Creating a token therefore needs no running cluster, and verifying one needs no list of issued
+//! tokens. The coordinator enforces single use through its Raft log.
 
 use std::time::Duration;
 
@@ -15,18 +17,19 @@ use crate::role::Role;
 use crate::secret::{hex, random};
 use crate::tls::provider;
 
-/// How a token begins.
+/// The prefix of every token.
 const PREFIX: &str = "sheaf1";
-/// What the authority's key signs begins so, and no certificate does: neither can stand for the other.
+/// The domain separator of signed token payloads. No certificate starts with it, so a signature cannot be reused
+/// between the two.
 const PURPOSE: &[u8] = b"sheaf join token 1\n";
-/// Longest text of a token.
+/// The maximum length of a token.
 const MAX_TOKEN_BYTES: usize = 1024;
-/// Longest time that a token is good for.
+/// The maximum lifetime of a token.
 pub const MAX_TTL: Duration = Duration::from_secs(7 * 86_400);
-/// How far clocks may differ.
+/// The tolerated clock skew, in seconds.
 const CLOCK_SKEW: i64 = 300;
 
-/// What a token says.
+/// The signed content of a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Payload {
@@ -37,7 +40,7 @@ struct Payload {
     ca: String,
 }
 
-/// A join token, read. Only the authority can tell whether it is genuine.
+/// A parsed join token. Parsing does not verify the signature; see [`CertificateAuthority::verify_token`].
 #[derive(Clone)]
 pub struct Token {
     text: String,
@@ -47,44 +50,44 @@ pub struct Token {
 
 impl std::fmt::Debug for Token {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // The text opens the cluster; the digest only names it.
+        // The token's text is a credential, so print only its digest.
         f.debug_struct("Token").field("digest", &self.digest()).field("expires", &self.payload.expires).finish_non_exhaustive()
     }
 }
 
-/// Why a token does not open the door, by what to do.
+/// The reason why a join token is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// Give the text that `sheaf pki token` printed.
-    #[error("this is not a join token; give the text that `sheaf pki token` printed, whole")]
+    /// The text is not a join token.
+    #[error("this is not a join token; give the complete output of `sheaf pki token`")]
     Malformed,
-    /// Make one with this cluster's authority.
-    #[error("the join token is for another cluster (authority {}…, this one is {}…); make one with this cluster's authority", &given[..16.min(given.len())], &expected[..16.min(expected.len())])]
+    /// The token was signed by another cluster's CA.
+    #[error("the join token is for another cluster (its certificate authority is {}…, this cluster's is {}…); create one with this cluster's authority", &given[..16.min(given.len())], &expected[..16.min(expected.len())])]
     OtherCluster {
-        /// Fingerprint in the token.
+        /// The CA fingerprint in the token.
         given: String,
-        /// Fingerprint of this cluster's authority.
+        /// The fingerprint of this cluster's CA.
         expected: String,
     },
-    /// Somebody changed it.
-    #[error("the join token's signature is not of this cluster's authority; it was damaged or forged")]
+    /// The signature does not match the payload.
+    #[error("the join token's signature is invalid; the token was damaged or forged")]
     Forged,
-    /// Make a new one.
+    /// The token has expired.
     #[error("the join token expired {ago} ago; make a new one with `sheaf pki token`")]
     Expired {
-        /// Since when, for people.
+        /// The time since expiry, formatted for display.
         ago: String,
     },
-    /// Set the clocks.
-    #[error("the join token was made {ahead} in the future; the clock here or where it was made is wrong")]
+    /// The token's issue time is in the future.
+    #[error("the join token was issued {ahead} in the future; check the clocks of this machine and of the one that issued it")]
     Clock {
-        /// How far, for people.
+        /// The time until the issue time, formatted for display.
         ahead: String,
     },
 }
 
 impl Token {
-    /// Reads the text of a token.
+    /// Parses a token without verifying it.
     pub fn read(text: &str) -> Result<Self, TokenError> {
         let text = text.trim();
         let (signed, _) = split(text).ok_or(TokenError::Malformed)?;
@@ -96,34 +99,34 @@ impl Token {
         Ok(Self { text: text.to_owned(), payload, role })
     }
 
-    /// The text, to be handed to whoever joins.
+    /// Returns the token's text, which is a credential.
     pub fn expose(&self) -> &str {
         &self.text
     }
 
-    /// What its bearer becomes.
+    /// Returns the role that the token grants.
     pub fn role(&self) -> Role {
         self.role
     }
 
-    /// When it ends, seconds since 1970 UTC.
+    /// Returns the expiry as a Unix time in seconds.
     pub fn expires(&self) -> i64 {
         self.payload.expires
     }
 
-    /// The authority that made it, by its fingerprint.
+    /// Returns the fingerprint of the CA that issued the token.
     pub fn authority(&self) -> &str {
         &self.payload.ca
     }
 
-    /// Names the token without opening anything: SHA-256 of what was signed, hex.
+    /// Returns the hex SHA-256 digest of the payload. It identifies the token but is not a credential.
     pub fn digest(&self) -> String {
-        hex(&Sha256::digest(serde_json::to_vec(&self.payload).expect("texts and numbers always have JSON")))
+        hex(&Sha256::digest(serde_json::to_vec(&self.payload).expect("strings and integers always serialize")))
     }
 }
 
 impl Authority {
-    /// Makes a token for a node that is to join with this role.
+    /// Creates a join token for the given role, which must be the worker role.
     pub fn token(&self, role: Role, ttl: Duration) -> Result<Token, PkiError> {
         if role != Role::Worker {
             return Err(PkiError::Order(format!(
@@ -132,7 +135,7 @@ impl Authority {
         }
         if ttl.as_secs() == 0 || ttl > MAX_TTL {
             return Err(PkiError::Order(format!(
-                "a join token is good for up to {} days, and at least one second",
+                "the lifetime of a join token must be between 1 second and {} days",
                 MAX_TTL.as_secs() / 86_400
             )));
         }
@@ -140,7 +143,7 @@ impl Authority {
     }
 
     fn token_from(&self, role: Role, issued: i64, ttl: Duration) -> Result<Token, PkiError> {
-        let id: [u8; 16] = random().map_err(|e| PkiError::Library(format!("draw an id: {e}")))?;
+        let id: [u8; 16] = random().map_err(|e| PkiError::Library(format!("generate a token id: {e}")))?;
         let expires = issued.saturating_add(ttl.as_secs() as i64);
         let payload = Payload { id: hex(&id), role: role.name().to_owned(), issued, expires, ca: self.fingerprint() };
         let bytes = serde_json::to_vec(&payload).map_err(|e| PkiError::Library(e.to_string()))?;
@@ -149,7 +152,8 @@ impl Authority {
         Ok(Token { text, payload, role })
     }
 
-    /// Verifies a token's text: of this authority, untouched, in its time. Whether it was used the log knows.
+    /// Verifies a token's issuer, signature and validity period. The caller must check in the Raft log whether it was
+    /// already used.
     pub fn verify_token(&self, text: &str) -> Result<Token, TokenError> {
         self.verify_token_at(text, unix_now())
     }
@@ -181,7 +185,7 @@ impl Authority {
     }
 }
 
-/// Payload and signature of a token's text.
+/// Decodes the payload and the signature of a token.
 fn split(text: &str) -> Option<(Vec<u8>, Vec<u8>)> {
     let mut parts = (text.len() <= MAX_TOKEN_BYTES).then(|| text.split('.'))?;
     let (prefix, payload, signature) = (parts.next()?, parts.next()?, parts.next()?);

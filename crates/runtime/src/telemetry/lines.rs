@@ -1,5 +1,7 @@
-//! Log lines: the fields of an event and of the spans around it, flat, as text or as JSON. Of two fields
-//! of one name the inner one counts.
+//! Log formatting: a `tracing` layer that writes each event as one line of text or JSON.
+//!
+//! The fields of the event and of its enclosing spans are flattened. If two fields have the same name, the innermost
+//! one wins.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -16,23 +18,23 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::LogFormat;
 
-/// Names that every JSON line has; a field of such a name is written with an underscore behind it.
+/// The keys of every JSON line. A field with one of these names gets a trailing underscore.
 const RESERVED: [&str; 4] = ["ts", "level", "target", "message"];
 
-/// Writes a line for each event.
+/// A `tracing` layer that writes one line per event.
 pub struct Lines<W> {
     format: LogFormat,
     writer: W,
 }
 
 impl<W> Lines<W> {
-    /// Lines of a format to a writer.
+    /// Creates a layer that writes in `format` to `writer`.
     pub fn new(format: LogFormat, writer: W) -> Self {
         Self { format, writer }
     }
 }
 
-/// Fields in the order in which they came.
+/// Fields in insertion order.
 #[derive(Debug, Clone, Default)]
 struct Fields(Vec<(String, Value)>);
 
@@ -68,7 +70,7 @@ impl Visit for Fields {
     }
 
     fn record_f64(&mut self, field: &Field, value: f64) {
-        // Numbers that JSON cannot say are written as text.
+        // JSON cannot represent NaN or infinity, so they are written as strings.
         let text = || Value::String(value.to_string());
         self.set(field.name(), serde_json::Number::from_f64(value).map_or_else(text, Value::Number));
     }
@@ -118,7 +120,7 @@ where
         }
         event.record(&mut fields);
         let metadata = event.metadata();
-        // Lines of crates that use `log` name their module in a field.
+        // Events from crates that use `log` carry their module in a field.
         let module = fields.take("log.target").and_then(|target| target.as_str().map(str::to_owned));
         fields.0.retain(|(name, _)| !name.starts_with("log."));
         let message = fields.take("message").and_then(|message| message.as_str().map(str::to_owned)).unwrap_or_default();
@@ -129,7 +131,7 @@ where
             LogFormat::Text => text(&ts, metadata.level().as_str(), &message, &fields),
         };
         line.push('\n');
-        // A log that cannot be written has nowhere to say so.
+        // There is nowhere to report a failure to write the log.
         let _ = self.writer.make_writer_for(metadata).write_all(line.as_bytes());
     }
 }
@@ -148,7 +150,7 @@ fn json(ts: &str, level: &str, target: &str, message: &str, fields: Fields) -> S
 
 fn text(ts: &str, level: &str, message: &str, fields: &Fields) -> String {
     let mut line = format!("{ts} {level} ");
-    // One event is one line, whatever a message holds.
+    // Replace control characters, so that an event always takes one line.
     line.extend(message.chars().map(|c| if c.is_control() { ' ' } else { c }));
     for (name, value) in &fields.0 {
         let plain = |text: &&str| !text.is_empty() && !text.contains(|c: char| c.is_whitespace() || c.is_control() || c == '"');

@@ -1,5 +1,7 @@
-//! Certificates and keys from files, checked when the program starts rather than at the first connection:
-//! who may read the key, whose certificate it is, by which authority, valid until when.
+//! Loading and validation of certificate and key files.
+//!
+//! The key's permissions and the certificate's role, issuer and validity period are checked at startup rather than at
+//! the first connection.
 
 use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,36 +17,37 @@ use rustls::{CertificateError, Error, RootCertStore};
 use super::{Leaf, TlsError, provider};
 use crate::role::Role;
 
-/// Certificates and keys are small; a larger file is none.
+/// The maximum size of a certificate or key file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// Where the three things are. Certificate and key may stand in one file: a renewal replaces them at once.
+/// The paths of the TLS files. The certificate and the key may share a file, so that a renewal can replace both
+/// atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Certificates of the authority.
+    /// The CA certificates.
     pub ca: PathBuf,
-    /// Our certificate, with intermediates if there are any.
+    /// This node's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
-    /// Its key.
+    /// This node's private key.
     pub key: PathBuf,
 }
 
-/// What the files hold, checked.
+/// The validated content of the TLS files.
 pub struct Material {
-    /// The authority, to verify others with.
+    /// The trust anchors for verifying peers.
     pub(super) roots: Arc<RootCertStore>,
-    /// The authority's certificates.
+    /// The CA certificates.
     pub(super) authorities: Vec<CertificateDer<'static>>,
-    /// Our certificate and its intermediates.
+    /// This node's certificate and its intermediates.
     pub(super) chain: Vec<CertificateDer<'static>>,
-    /// Our key.
+    /// This node's private key.
     pub(super) key: PrivateKeyDer<'static>,
-    /// What our certificate says.
+    /// The parsed fields of this node's certificate.
     pub leaf: Leaf,
 }
 
 impl TlsFiles {
-    /// Reads and checks everything, and that the certificate is for this role.
+    /// Loads and validates the files, and checks that the certificate is for `role`.
     pub fn check(&self, role: Role) -> Result<Material, TlsError> {
         let material = self.load()?;
         if material.leaf.role == Some(role) {
@@ -54,13 +57,13 @@ impl TlsFiles {
         Err(TlsError::WrongRole { path: self.certificate.clone(), name: material.leaf.name, found, expected: role })
     }
 
-    /// Reads and checks everything.
+    /// Loads and validates the files.
     pub fn load(&self) -> Result<Material, TlsError> {
         self.load_at(UnixTime::now())
     }
 
     fn load_at(&self, now: UnixTime) -> Result<Material, TlsError> {
-        let authorities = certificates("authority's certificate", &self.ca)?;
+        let authorities = certificates("CA certificate", &self.ca)?;
         let chain = certificates("certificate", &self.certificate)?;
         let key = key(&self.key)?;
         let content = |reason| TlsError::Content { what: "certificate", path: self.certificate.clone(), reason };
@@ -110,7 +113,7 @@ impl TlsFiles {
     }
 }
 
-/// A span of time for people.
+/// Formats a duration for display.
 pub(crate) fn span(seconds: i64) -> String {
     match seconds {
         0..=119 => format!("{seconds} s"),
@@ -124,7 +127,7 @@ fn roots(path: &Path, authorities: &[CertificateDer<'static>]) -> Result<RootCer
     let mut roots = RootCertStore::empty();
     for authority in authorities {
         roots.add(authority.clone()).map_err(|e| TlsError::Content {
-            what: "authority's certificate",
+            what: "CA certificate",
             path: path.to_owned(),
             reason: e.to_string(),
         })?;
@@ -132,12 +135,12 @@ fn roots(path: &Path, authorities: &[CertificateDer<'static>]) -> Result<RootCer
     Ok(roots)
 }
 
-/// All certificates of a file, unverified; at least one.
+/// Reads all certificates in a PEM file without verifying them. Fails if there are none.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     certificates("certificate", path)
 }
 
-/// All certificates of a file; at least one.
+/// Reads all certificates in a PEM file. Fails if there are none. `what` describes the file in errors.
 pub(crate) fn certificates(what: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let bytes = read(what, path)?;
     let content = |reason: String| TlsError::Content { what, path: path.to_owned(), reason };
@@ -149,12 +152,12 @@ pub(crate) fn certificates(what: &'static str, path: &Path) -> Result<Vec<Certif
     Ok(found)
 }
 
-/// The key of a file that others cannot read.
+/// Reads a private key. Fails if other users can access the file.
 pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let what = "private key";
     let metadata = std::fs::metadata(path).map_err(|e| unreadable(what, path, &e))?;
     let mode = metadata.mode() & 0o777;
-    // A key that root hands to a service's group is as closed as one of the service's own.
+    // A key that is owned by root may be group-readable, which is the usual way to give it to a service.
     let closed = if metadata.uid() == 0 { 0o037 } else { 0o077 };
     if mode & closed != 0 {
         return Err(TlsError::Exposed { path: path.to_owned(), mode });
@@ -194,7 +197,7 @@ mod tests {
 
     const DAY: Duration = Duration::from_secs(86_400);
 
-    /// Files of a worker, issued by an authority of their own.
+    /// Creates a new CA and the TLS files of a worker.
     fn files(dir: &Path) -> (Authority, TlsFiles) {
         let authority = Authority::init(&dir.join("pki"), "test", DAY * 3).unwrap();
         let order = Order { role: Role::Worker, name: "w1".to_owned(), hosts: Vec::new(), life: DAY };
@@ -252,11 +255,11 @@ mod tests {
         let text = said(TlsFiles { key: theirs.key, ..ours.clone() }.load());
         assert!(text.contains("does not belong to the certificate"), "{text}");
         let text = said(TlsFiles { certificate: ours.key.clone(), ..ours.clone() }.load());
-        assert!(text.contains("holds no certificate as PEM: no section named CERTIFICATE"), "{text}");
+        assert!(text.contains("does not contain a valid certificate in PEM format: no section named CERTIFICATE"), "{text}");
         std::fs::write(&ours.key, "nothing").unwrap();
-        assert!(said(ours.load()).contains("holds no private key as PEM: no section named PRIVATE KEY"));
+        assert!(said(ours.load()).contains("valid private key in PEM format: no section named PRIVATE KEY"));
         std::fs::remove_file(&ours.ca).unwrap();
-        assert!(said(ours.load()).starts_with("read the authority's certificate "));
+        assert!(said(ours.load()).starts_with("read the CA certificate "));
     }
 
     #[test]
@@ -264,7 +267,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (authority, _) = files(dir.path());
         let again = Authority::init(&dir.path().join("pki"), "test", DAY).unwrap_err().to_string();
-        assert!(again.contains("ca.key exists already; an authority is never overwritten"), "{again}");
+        assert!(again.contains("ca.key already exists; a certificate authority is never overwritten"), "{again}");
         assert_eq!(Authority::open(&dir.path().join("pki")).unwrap().fingerprint(), authority.fingerprint());
         let mode = std::fs::metadata(dir.path().join("pki/ca.key")).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);

@@ -1,4 +1,4 @@
-//! What a certificate says of its holder: name, role, where it is reached, how long it is valid.
+//! X.509 certificate parsing: the holder's name, role, hosts and validity period.
 
 use rustls::pki_types::CertificateDer;
 use sha2::{Digest as _, Sha256};
@@ -8,28 +8,28 @@ use crate::auth::Peer;
 use crate::role::Role;
 use crate::secret::hex;
 
-/// How a role stands among a certificate's alternative names.
+/// The prefix of the URI that encodes the role as a subject alternative name.
 pub(crate) const ROLE_URI: &str = "sheaf://role/";
 
-/// A certificate, read. Reading proves nothing: the handshake verifies it.
+/// The parsed fields of a certificate. Parsing does not verify it; the TLS handshake does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leaf {
     /// Common name.
     pub name: String,
-    /// Role, if it has exactly one that we know.
+    /// The role, if the certificate has exactly one and it is valid.
     pub role: Option<Role>,
-    /// DNS names and addresses it is reached by.
+    /// The DNS names and IP addresses among the subject alternative names.
     pub hosts: Vec<String>,
-    /// Valid from, seconds since 1970 UTC.
+    /// The start of the validity period, as a Unix time in seconds.
     pub not_before: i64,
-    /// Valid until, seconds since 1970 UTC.
+    /// The end of the validity period, as a Unix time in seconds.
     pub not_after: i64,
     /// Serial number as hex.
     pub serial: String,
 }
 
 impl Leaf {
-    /// Reads a certificate.
+    /// Parses a DER-encoded certificate.
     pub fn read(certificate: &CertificateDer<'_>) -> Result<Self, String> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|e| e.to_string())?;
         let name = parsed.subject().iter_common_name().next().and_then(|n| n.as_str().ok()).unwrap_or("unnamed");
@@ -39,7 +39,7 @@ impl Leaf {
             GeneralName::URI(uri) => uri.strip_prefix(ROLE_URI),
             _ => None,
         });
-        // Two roles would be a certificate that nobody meant to issue: it gets none.
+        // Sheaf never issues a certificate with two roles, so such a certificate gets none.
         let role = match (roles.next(), roles.next()) {
             (Some(role), None) => role.parse().ok(),
             _ => None,
@@ -54,7 +54,7 @@ impl Leaf {
         })
     }
 
-    /// Who the holder is to our services.
+    /// Returns the holder's identity for authorization.
     pub fn peer(&self) -> Peer {
         Peer { name: self.name.clone(), roles: self.role.map_or(&[], Role::alone) }
     }
@@ -71,12 +71,12 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-/// Names go into logs: nothing in them may break a line.
+/// Removes control characters and truncates a name, so that it is safe to log.
 fn printable(name: &str) -> String {
     name.chars().filter(|c| !c.is_control()).take(64).collect()
 }
 
-/// SHA-256 of a certificate, as hex.
+/// Returns the hex SHA-256 digest of a certificate.
 pub fn fingerprint(certificate: &CertificateDer<'_>) -> String {
     hex(&Sha256::digest(certificate))
 }

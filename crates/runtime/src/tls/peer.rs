@@ -1,5 +1,7 @@
-//! Trust among workers: any certificate that the cluster's authority signed is good, whatever address it is shown at.
-//! Workers come and go and their addresses with them; who calls looks at the role in the certificate instead.
+//! Certificate verification for connections to workers, without a host name check.
+//!
+//! Worker addresses change often, so any certificate signed by the cluster's CA is accepted. The caller then checks the
+//! role in the certificate.
 
 use std::sync::Arc;
 
@@ -11,7 +13,7 @@ use rustls::{Error, RootCertStore};
 
 use super::verifier::Trust;
 
-/// Accepts certificates of one authority: the one whose own certificates these are.
+/// Accepts any server certificate that chains to one of these roots.
 #[derive(Debug)]
 pub struct OfAuthority(pub Arc<RootCertStore>);
 

@@ -1,6 +1,8 @@
-//! Trust by fingerprint: a joining node knows nothing of the cluster but the digest of its authority's
-//! certificate, which came with the join token. The server shows that certificate along with its own;
-//! when the digest fits, everything is verified as usual with it as the root. No trust on first use.
+//! Certificate pinning for enrollment.
+//!
+//! An enrolling node only knows the fingerprint of the CA certificate, which is part of its join token. The server
+//! sends the CA certificate in its chain. If the fingerprint matches, the chain is verified as usual with that
+//! certificate as the root. There is no trust on first use.
 
 use std::sync::Arc;
 
@@ -13,14 +15,14 @@ use rustls::{CertificateError, Error, RootCertStore};
 use super::fingerprint;
 use super::verifier::Trust;
 
-/// Accepts servers whose certificate comes from the authority with this fingerprint.
+/// Accepts servers whose certificate was issued by the CA with this fingerprint.
 #[derive(Debug)]
 pub struct PinnedAuthority {
     fingerprint: String,
 }
 
 impl PinnedAuthority {
-    /// `fingerprint` is the SHA-256 of the authority's certificate, hex.
+    /// Pins the CA certificate with this hex SHA-256 digest.
     pub fn new(fingerprint: &str) -> Self {
         Self { fingerprint: fingerprint.to_ascii_lowercase() }
     }

@@ -1,4 +1,4 @@
-//! The listening side's certificate, read again when its files change: a new one needs no restart.
+//! Certificate hot reloading: a server reads its certificate again when the files change, without a restart.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,10 +10,10 @@ use tracing::{info, warn};
 use super::{TlsError, TlsFiles, https_config, server_config};
 use crate::role::Role;
 
-/// What tells one state of the files from another.
+/// The modification time and size of each file, used to detect changes.
 type Stamp = Vec<Option<(SystemTime, u64)>>;
 
-/// Whom a listener speaks to.
+/// The files of a cluster server (mutual TLS) or of an HTTPS server.
 #[derive(Debug)]
 enum Files {
     Cluster(TlsFiles, Role),
@@ -21,7 +21,7 @@ enum Files {
 }
 
 impl Files {
-    /// The certificate first.
+    /// Returns all paths, starting with the certificate's.
     fn paths(&self) -> Vec<&PathBuf> {
         match self {
             Files::Cluster(files, _) => vec![&files.certificate, &files.key, &files.ca],
@@ -37,7 +37,7 @@ impl Files {
     }
 }
 
-/// Configuration for handshakes, up to date with its files.
+/// A server TLS configuration that is reloaded when its files change.
 #[derive(Debug)]
 pub struct ServerTls {
     files: Files,
@@ -45,12 +45,12 @@ pub struct ServerTls {
 }
 
 impl ServerTls {
-    /// Reads and checks the files; the certificate must be for the role.
+    /// Loads and validates the files. The certificate must be for `role`.
     pub fn open(files: TlsFiles, role: Role) -> Result<Self, TlsError> {
         Self::of(Files::Cluster(files, role))
     }
 
-    /// For callers of HTTPS, who show no certificate; ours may be of any authority.
+    /// Loads an HTTPS configuration without client authentication. The certificate may come from any CA.
     pub fn https(certificate: PathBuf, key: PathBuf) -> Result<Self, TlsError> {
         Self::of(Files::Https { certificate, key })
     }
@@ -61,8 +61,10 @@ impl ServerTls {
         Ok(Self { files, current: Mutex::new((stamp, config)) })
     }
 
-    /// The configuration for the next handshake. Files that changed and are wrong now change nothing: the
-    /// last good certificate goes on to be used, with a warning once for each change.
+    /// Returns the configuration for the next handshake.
+    ///
+    /// If the files have changed and are now invalid, the last valid configuration stays in use, and one warning is
+    /// logged per change.
     pub fn config(&self) -> Arc<ServerConfig> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let now = stamp(&self.files);
@@ -70,10 +72,10 @@ impl ServerTls {
             current.0 = now;
             match self.files.config() {
                 Ok(config) => {
-                    info!(certificate = %self.files.paths()[0].display(), "certificate read again");
+                    info!(certificate = %self.files.paths()[0].display(), "certificate reloaded");
                     current.1 = Arc::new(config);
                 }
-                Err(error) => warn!(%error, "the new certificate is not used"),
+                Err(error) => warn!(%error, "the new certificate is invalid; the previous one stays in use"),
             }
         }
         Arc::clone(&current.1)

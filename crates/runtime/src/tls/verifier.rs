@@ -1,4 +1,5 @@
-//! What all ways to trust a server have in common: whatever makes its certificate good, its signatures are checked alike.
+//! Custom server certificate verification for rustls. A policy decides whether to accept the certificate, and handshake
+//! signatures are verified in the standard way.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -10,9 +11,10 @@ use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
 use super::provider;
 
-/// What makes a server's certificate good.
+/// A policy for accepting server certificates.
 pub trait Trust: Debug + Send + Sync {
-    /// Refuses a certificate, shown with others at a name, that is not good at this time.
+    /// Returns an error unless `certificate`, with the intermediates `others`, is valid for the server `name` at the
+    /// time `now`.
     fn accept(
         &self,
         certificate: &CertificateDer<'_>,
@@ -23,7 +25,7 @@ pub trait Trust: Debug + Send + Sync {
     ) -> Result<(), Error>;
 }
 
-/// Verifies servers by some trust.
+/// Adapts a [`CertificatePolicy`] to the rustls verifier interface.
 #[derive(Debug)]
 pub struct Verifier<T> {
     trust: T,
@@ -31,7 +33,7 @@ pub struct Verifier<T> {
 }
 
 impl<T: Trust> Verifier<T> {
-    /// By this trust.
+    /// Creates a verifier with the given policy.
     pub fn new(trust: T) -> Self {
         Self { trust, provider: provider() }
     }

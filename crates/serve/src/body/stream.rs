@@ -1,4 +1,4 @@
-//! Arrow's stream of batches, in and out.
+//! Arrow IPC stream bodies, for requests and responses.
 
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
@@ -24,33 +24,35 @@ pub fn arrow(scored: &RecordBatch) -> Result<Response, Fault> {
     Ok(([(header::CONTENT_TYPE, ARROW)], write().map_err(Fault::internal)?).into_response())
 }
 
-/// The rows of a stream that has at most so many bytes unpacked.
+/// Parses an Arrow IPC stream whose uncompressed size is at most `max_bytes`.
 pub fn of_arrow(bytes: &[u8], most_bytes: usize) -> Result<Given, Refusal> {
-    let wrong = |why: &str| bad(format!("the body is no Arrow stream, or it broke off{why}; pyarrow.ipc.new_stream writes one"));
+    let wrong = |why: &str| bad(format!("the body is not a valid Arrow IPC stream, or it is truncated{why}; write it with pyarrow.ipc.new_stream"));
     let (rows, unpacked) = claimed(bytes).ok_or_else(|| wrong(""))?;
     few_enough(rows, 1)?;
     if unpacked > most_bytes {
         return Err(Refusal(
             StatusCode::PAYLOAD_TOO_LARGE,
-            format!("unpacked, the body has more than {most_bytes} bytes (--max-body)"),
+            format!("the uncompressed body has more than {most_bytes} bytes (--max-body)"),
         ));
     }
     let read = || -> Result<RecordBatch, ArrowError> {
         let reader = StreamReader::try_new(bytes, None)?;
         concat_batches(&reader.schema(), &reader.collect::<Result<Vec<_>, _>>()?)
     };
-    // The library takes some damage for a fault of its own.
+    // The Arrow reader panics on some malformed input.
     let batch = std::panic::catch_unwind(read).map_err(|_| wrong(""))?.map_err(|e| wrong(&format!(": {e}")))?;
     let batch = flatten_structs(&batch).map_err(Fault::from)?;
     let mut names = std::collections::BTreeSet::new();
     match batch.schema_ref().fields().iter().find(|field| !names.insert(field.name())) {
-        Some(field) => Err(bad(format!("column `{}` is given twice", field.name()))),
+        Some(field) => Err(bad(format!("duplicate column `{}`", field.name()))),
         None => Ok(Given::Batch(batch)),
     }
 }
 
-/// Rows and unpacked bytes that the messages claim; `None` where one reaches beyond the body. The reader allocates what it is
-/// told before it looks.
+/// Returns the row count and uncompressed size that the IPC messages declare, or `None` if a message extends beyond the
+/// body.
+///
+/// This must be checked first, because the Arrow reader allocates the declared sizes before validating them.
 fn claimed(mut bytes: &[u8]) -> Option<(usize, usize)> {
     let (size, mut rows, mut unpacked) = (|n: i64| usize::try_from(n).ok(), 0_usize, 0_usize);
     while !bytes.is_empty() {

@@ -1,6 +1,11 @@
-//! `calculate('+*', a, b, c)` is `(a + b) * c`: arithmetic of numbers as a function, which travels to workers as it is. Whole numbers
-//! that do not fit their type are an error, where the engine's operators start again below; and there is one NaN, where processors
-//! give it either sign. The rules of SQL put it in the place of operators, a chain of them in one call: it needs no deeper stack.
+//! Checked arithmetic as a scalar function: `calculate('+*', a, b, c)` computes `(a + b) * c`.
+//!
+//! The SQL rewrite rules replace arithmetic operators with this function, which is serialized to workers unchanged. It
+//! differs from DataFusion's operators in three ways:
+//!
+//! * Integer overflow is an error instead of wrapping around.
+//! * NaN results always have a positive sign, which otherwise depends on the processor.
+//! * A chain of operators becomes one call, so a long expression does not need a deep stack.
 
 use std::sync::{Arc, LazyLock};
 
@@ -19,7 +24,7 @@ use crate::batches::cast_strict;
 
 type Kernel = fn(&dyn Datum, &dyn Datum) -> Result<ArrayRef, ArrowError>;
 
-/// Sign, operator, kernel that knows of overflow.
+/// The symbol, operator and overflow-checking Arrow kernel of each supported operation.
 const SIGNS: [(char, Operator, Kernel); 5] = [
     ('+', Operator::Plus, numeric::add),
     ('-', Operator::Minus, numeric::sub),
@@ -28,20 +33,22 @@ const SIGNS: [(char, Operator, Kernel); 5] = [
     ('%', Operator::Modulo, numeric::rem),
 ];
 
-/// The function.
+/// The `calculate` scalar function.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct Calculate;
 
-/// The function in the place of an operator over these types; `None` where the engine's own does as well.
+/// Returns a `calculate` call that replaces `left operator right`, or `None` if DataFusion's operator is already
+/// correct for these types.
 pub(crate) fn calculate(operator: Operator, (left, a): (&Expr, &DataType), (right, b): (&Expr, &DataType)) -> Option<Expr> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(ScalarUDF::from(Calculate)));
     let (sign, _, _) = SIGNS.iter().find(|(_, known, _)| *known == operator)?;
     let numbers = [a, b].into_iter().all(|kind| kind.is_integer() || kind.is_floating());
     let whole = a.is_integer() && b.is_integer();
-    // Whole numbers are divided with an error where there is one.
+    // DataFusion's integer division and modulo already report errors.
     if !numbers || (whole && matches!(operator, Operator::Divide | Operator::Modulo)) {
         return None;
     }
+    // If the left operand is itself a `calculate` call, extend that call instead of nesting it.
     let chain = match left {
         Expr::ScalarFunction(ScalarFunction { func, args }) if func.inner().is::<Calculate>() => Some(args),
         _ => None,
@@ -54,15 +61,15 @@ pub(crate) fn calculate(operator: Operator, (left, a): (&Expr, &DataType), (righ
     Some(FUNCTION.call([lit(signs)].into_iter().chain(before.iter().cloned()).chain([right.clone()]).collect()))
 }
 
-/// The signs of a call, one for each value after the first.
+/// Parses the operator string of a call, which must have one symbol for each value after the first.
 fn signs(argument: Option<&ScalarValue>, values: usize) -> Result<Vec<&'static (char, Operator, Kernel)>> {
     let Some(ScalarValue::Utf8(Some(signs))) = argument else {
-        return plan_err!("calculate takes signs, such as '+', and numbers");
+        return plan_err!("calculate expects a string of operators, such as '+', followed by numbers");
     };
     let found: Option<Vec<_>> = signs.chars().map(|sign| SIGNS.iter().find(|(known, _, _)| *known == sign)).collect();
     match found {
         Some(found) if found.len() + 1 == values => Ok(found),
-        _ => plan_err!("calculate cannot put `{signs}` between {values} numbers"),
+        _ => plan_err!("calculate cannot apply the operators `{signs}` to {values} numbers"),
     }
 }
 
@@ -81,11 +88,11 @@ impl ScalarUDFImpl for Calculate {
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        plan_err!("calculate says its type by what it is given")
+        plan_err!("the return type of calculate depends on its arguments")
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        let Some((_, values)) = args.arg_fields.split_first() else { return plan_err!("calculate takes signs and numbers") };
+        let Some((_, values)) = args.arg_fields.split_first() else { return plan_err!("calculate expects a string of operators followed by numbers") };
         let signs = signs(args.scalar_arguments.first().copied().flatten(), values.len())?;
         let mut kind = values[0].data_type().clone();
         for ((_, operator, _), value) in signs.into_iter().zip(&values[1..]) {
@@ -96,7 +103,7 @@ impl ScalarUDFImpl for Calculate {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let Some((ColumnarValue::Scalar(texts), values)) = args.args.split_first() else {
-            return plan_err!("calculate takes signs and numbers");
+            return plan_err!("calculate expects a string of operators followed by numbers");
         };
         let mut found = values[0].clone();
         for (sign, value) in signs(Some(texts), values.len())?.into_iter().zip(&values[1..]) {
@@ -115,13 +122,13 @@ fn step(left: &ColumnarValue, (_, operator, kernel): &(char, Operator, Kernel), 
         })
     };
     let found = match kernel(side(left)?.as_ref(), side(right)?.as_ref()) {
-        // Signed and unsigned numbers of 64 bits meet as decimals, which the kernels give more digits.
+        // Mixed signed and unsigned 64-bit integers are coerced to decimals, and the kernels widen their precision.
         Ok(found) if *found.data_type() != to => cast_strict(&found, &to)?,
         Ok(found) => one_nan(found),
         Err(ArrowError::ArithmeticOverflow(what)) => {
             let wider = if to.primitive_width().is_some_and(|width| width < 8) { "BIGINT" } else { "DOUBLE" };
             let what = what.trim_start_matches("Overflow happened on: ");
-            return exec_err!("overflow: {what} does not fit the type {to}; write CAST(… AS {wider}) around one of the two");
+            return exec_err!("overflow: {what} is out of range for type {to}; apply CAST(… AS {wider}) to one of the operands");
         }
         Err(other) => return Err(other.into()),
     };
@@ -131,7 +138,7 @@ fn step(left: &ColumnarValue, (_, operator, kernel): &(char, Operator, Kernel), 
     })
 }
 
-/// The same numbers, with the usual NaN in place of every other one.
+/// Replaces every negative NaN with the canonical positive NaN.
 fn one_nan(values: ArrayRef) -> ArrayRef {
     fn of<T: ArrowPrimitiveType>(values: &ArrayRef, other: fn(&T::Native) -> bool, nan: T::Native) -> Option<PrimitiveArray<T>> {
         let values = values.as_primitive::<T>();
@@ -173,7 +180,7 @@ mod tests {
             ask("SELECT calculate('*', x, 2000000000) FROM (VALUES (arrow_cast(1, 'Int64')), (5000000000)) AS t (x)").await;
         let error = error.unwrap_err().strip_backtrace();
         assert!(
-            error.contains("overflow: 5000000000 * 2000000000 does not fit the type Int64; write CAST(… AS DOUBLE)"),
+            error.contains("overflow: 5000000000 * 2000000000 is out of range for type Int64; apply CAST(… AS DOUBLE)"),
             "{error}"
         );
         assert!(ask("SELECT calculate('+*-', 1, 2.5, 2, 1)").await.unwrap().contains("| 6.0"));

@@ -16,7 +16,7 @@ use crate::types;
 
 const NAME: &str = "as_trained";
 
-/// The function.
+/// The `as_trained` scalar function.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct AsTrained;
 

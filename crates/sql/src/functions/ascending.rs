@@ -1,5 +1,7 @@
-//! `array_agg(DISTINCT x)` and `string_agg(DISTINCT x, ',')` with their values in ascending order, null last. Over a window the
-//! engine takes no order for them, and gives that of a hash table.
+//! Sorted versions of `array_agg(DISTINCT x)` and `string_agg(DISTINCT x, ',')`: ascending, with nulls last.
+//!
+//! DataFusion does not accept an `ORDER BY` for these aggregates in a window, and would return the values in hash table
+//! order.
 
 use std::sync::Arc;
 
@@ -18,12 +20,12 @@ struct Ascending {
     own: Arc<AggregateUDF>,
 }
 
-/// What stands in for `array_agg`.
+/// Returns the replacement for `array_agg(DISTINCT x)`.
 pub(crate) fn array() -> Arc<AggregateUDF> {
     Arc::new(AggregateUDF::from(Ascending { name: "ascending_array", own: array_agg_udaf() }))
 }
 
-/// What stands in for `string_agg`.
+/// Returns the replacement for `string_agg(DISTINCT x, separator)`.
 pub(crate) fn string() -> Arc<AggregateUDF> {
     Arc::new(AggregateUDF::from(Ascending { name: "ascending_string", own: string_agg_udaf() }))
 }

@@ -1,4 +1,4 @@
-//! Arithmetic of dates as people know it from other systems: `date_diff` and its kin.
+//! Date arithmetic functions from other SQL dialects, such as `date_diff`, `add_months` and Spark's `months_between`.
 
 use std::sync::{Arc, LazyLock};
 
@@ -12,19 +12,19 @@ use crate::batches::cast_strict;
 
 const SECOND: i64 = 1_000_000;
 const DAY: i64 = 86_400 * SECOND;
-/// Days in a month where Spark has a part of one.
+/// The number of days per month that Spark uses for fractional months.
 const MONTH_DAYS: f64 = 31.0;
 
-/// The functions.
+/// All date functions.
 pub(super) const DATES: [Dates; 6] =
     [Dates::Diff, Dates::MonthsBetween, Dates::AddMonths, Dates::AddDays, Dates::SubDays, Dates::LastDay];
 
-/// One of them.
+/// A date arithmetic function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Dates {
-    /// `date_diff(unit, from, to)`: units that begin after `from`, up to `to`.
+    /// `date_diff(unit, from, to)`: the number of unit boundaries crossed between `from` and `to`.
     Diff,
-    /// `months_between(to, from)`, with parts of a month.
+    /// `months_between(to, from)`, including a fractional part.
     MonthsBetween,
     /// `add_months(date, n)`.
     AddMonths,
@@ -32,12 +32,12 @@ pub(super) enum Dates {
     AddDays,
     /// `date_sub(date, n)`, in days.
     SubDays,
-    /// `last_day(date)` of its month.
+    /// `last_day(date)`: the last day of the date's month.
     LastDay,
 }
 
 impl Dates {
-    /// Arguments, and what it gives.
+    /// Returns the number of arguments and the return type.
     fn shape(self) -> (usize, DataType) {
         match self {
             Dates::Diff => (3, DataType::Int64),
@@ -74,14 +74,14 @@ impl ScalarUDFImpl for Dates {
             _ => (&args[..1], &args[1..]),
         };
         if let Some(other) = times.iter().find(|ty| !is_time(ty)) {
-            return plan_err!("{} takes dates or times, and is given {other}", self.name());
+            return plan_err!("{} expects dates or timestamps, got {other}", self.name());
         }
         match rest {
             [ty] if *self == Dates::Diff && !ty.is_string() => {
-                plan_err!("date_diff takes a unit first, as in date_diff('day', from, to)")
+                plan_err!("date_diff expects a unit as its first argument, as in date_diff('day', from, to)")
             }
             [ty] if *self != Dates::Diff && !(ty.is_integer() || ty.is_null()) => {
-                plan_err!("{} takes a whole number of {}", self.name(), if *self == Dates::AddMonths { "months" } else { "days" })
+                plan_err!("{} expects an integer number of {}", self.name(), if *self == Dates::AddMonths { "months" } else { "days" })
             }
             _ => Ok(self.shape().1),
         }
@@ -122,7 +122,7 @@ impl Dates {
             let (Some(day), Some(count)) = (time.and_then(moment).map(|at| at.date()), count) else { return Ok(None) };
             match self.moved(day, count) {
                 Some(day) => Ok(Some(Date32Type::from_naive_date(day))),
-                None => exec_err!("{}({day}, {count}) is beyond the calendar", self.name()),
+                None => exec_err!("{}({day}, {count}) is outside the supported date range", self.name()),
             }
         };
         Ok(Arc::new(first.into_iter().zip(counts).map(moved).collect::<Result<Date32Array>>()?))
@@ -141,7 +141,7 @@ impl Dates {
     }
 }
 
-/// Dates, times and their texts as microseconds since 1970.
+/// Converts dates, timestamps or strings to microseconds since the Unix epoch.
 fn times(values: &ArrayRef) -> Result<Vec<Option<i64>>> {
     let zone = if let DataType::Timestamp(_, zone) = values.data_type() { zone.clone() } else { None };
     let times = cast_strict(values, &DataType::Timestamp(TimeUnit::Microsecond, zone))?;
@@ -152,14 +152,15 @@ fn moment(micros: i64) -> Option<NaiveDateTime> {
     Some(chrono::DateTime::from_timestamp_micros(micros)?.naive_utc())
 }
 
-/// The number of a unit that a time lies in; units of equal length since 1970, weeks from Monday on.
+/// Returns the index of the `unit` period that contains the timestamp. Fixed-length units are counted from the Unix
+/// epoch, and weeks start on Monday.
 fn steps(unit: &str, micros: i64) -> Result<i64> {
     let lower = unit.trim().to_ascii_lowercase();
     let name = lower.strip_suffix('s').filter(|name| name.len() > 2).unwrap_or(&lower);
     let equal = |length: i64| Ok(micros.div_euclid(length));
     let months = || match moment(micros) {
         Some(at) => Ok(i64::from(at.year()) * 12 + i64::from(at.month0())),
-        None => exec_err!("a time is beyond the calendar"),
+        None => exec_err!("timestamp is outside the supported date range"),
     };
     match name {
         "microsecond" => Ok(micros),
@@ -174,13 +175,15 @@ fn steps(unit: &str, micros: i64) -> Result<i64> {
         "quarter" => Ok(months()?.div_euclid(3)),
         "year" => Ok(months()?.div_euclid(12)),
         _ => exec_err!(
-            "`{unit}` is no unit of time: year, quarter, month, week, day, hour, minute, second, millisecond, microsecond"
+            "unknown time unit `{unit}`; expected year, quarter, month, week, day, hour, minute, second, millisecond or microsecond"
         ),
     }
 }
 
-/// As Spark has it: whole months where both are the same day of the month, or the last; else days and times as parts of 31 days,
-/// rounded to eight digits.
+/// Returns the number of months between two timestamps, as Spark does.
+///
+/// The result is an integer if both are on the same day of the month or both are on the last day. Otherwise the
+/// fractional part assumes a 31-day month and is rounded to eight digits.
 fn months_between(to: NaiveDateTime, from: NaiveDateTime) -> Option<f64> {
     let number = |at: NaiveDateTime| f64::from(at.year() * 12 + at.month0() as i32);
     let is_last = |at: NaiveDateTime| at.date().succ_opt().is_none_or(|next| next.day() == 1);

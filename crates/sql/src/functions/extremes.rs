@@ -1,6 +1,7 @@
-//! `min` and `max` under DataFusion's names. Of floats they keep one order of all values, NaN above all and −0.0 below 0.0:
-//! DataFusion's grouped ones compare a NaN with nothing and keep it or drop it by the order of arrival. Other types are
-//! DataFusion's own.
+//! `min` and `max` with a total order for floats.
+//!
+//! NaN is greater than every other value, and `-0.0` is less than `0.0`. DataFusion's grouped accumulators treat NaN as
+//! incomparable, so their result depends on row order. Other types are delegated to DataFusion.
 
 use std::sync::{Arc, LazyLock};
 
@@ -14,20 +15,20 @@ use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, ReversedUDAF, Signature, StatisticsArgs,
 };
 
-/// The smaller or the larger end.
+/// Wraps DataFusion's `min` or `max`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Extreme {
-    /// DataFusion's function of the same name.
+    /// The DataFusion function of the same name.
     theirs: Arc<AggregateUDF>,
 }
 
-/// `min`.
+/// Returns the `min` aggregate.
 pub fn min() -> Arc<AggregateUDF> {
     static MIN: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| wrap(min_max::min_udaf()));
     Arc::clone(&MIN)
 }
 
-/// `max`.
+/// Returns the `max` aggregate.
 pub fn max() -> Arc<AggregateUDF> {
     static MAX: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| wrap(min_max::max_udaf()));
     Arc::clone(&MAX)
@@ -59,7 +60,7 @@ impl AggregateUDFImpl for Extreme {
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
-        // Of the rare half floats each group has an accumulator of its own.
+        // `Float16` is rare, so it falls back to one accumulator per group.
         *args.return_field.data_type() != DataType::Float16 && self.theirs.groups_accumulator_supported(args)
     }
 
@@ -79,7 +80,7 @@ impl AggregateUDFImpl for Extreme {
     }
 
     fn value_from_stats(&self, args: &StatisticsArgs) -> Option<ScalarValue> {
-        // Statistics of files leave NaN out.
+        // File statistics exclude NaN.
         if args.return_type.is_floating() { None } else { self.theirs.value_from_stats(args) }
     }
 
@@ -96,7 +97,7 @@ impl AggregateUDFImpl for Extreme {
     }
 }
 
-/// Floats and the integers that stand in the same order as their bits do.
+/// An order-preserving mapping between a float type and the integer type of the same width.
 #[derive(Debug, Clone)]
 struct Keys {
     float: DataType,
@@ -114,7 +115,7 @@ impl Keys {
                 let keys: PrimitiveArray<Int32Type> = array.as_primitive::<Float32Type>().unary(|x| flip32(x.to_bits() as i32));
                 Arc::new(keys)
             }
-            ref other => return internal_err!("no keys for {other}"),
+            ref other => return internal_err!("no integer sort key for type {other}"),
         })
     }
 
@@ -130,22 +131,22 @@ impl Keys {
                     array.as_primitive::<Int32Type>().unary(|k| f32::from_bits(flip32(k) as u32));
                 Arc::new(floats)
             }
-            ref other => return internal_err!("no keys for {other}"),
+            ref other => return internal_err!("no integer sort key for type {other}"),
         })
     }
 }
 
-/// A float as an integer that stands in the same order among others.
+/// Converts a float to an integer key that sorts in IEEE 754 total order.
 pub(crate) fn ordered(x: f64) -> i64 {
     flip64(x.to_bits() as i64)
 }
 
-/// The float that [`ordered`] made an integer of.
+/// Converts a key from [`to_sort_key`] back to the float.
 pub(crate) fn of_ordered(key: i64) -> f64 {
     f64::from_bits(flip64(key) as u64)
 }
 
-/// Bits of a float as an integer in the order of IEEE 754's `totalOrder`, and back.
+/// Maps the bits of a float to an integer that sorts in IEEE 754 `totalOrder`. The mapping is its own inverse.
 fn flip64(bits: i64) -> i64 {
     bits ^ (((bits >> 63) as u64) >> 1) as i64
 }
@@ -154,7 +155,7 @@ fn flip32(bits: i32) -> i32 {
     bits ^ (((bits >> 31) as u32) >> 1) as i32
 }
 
-/// DataFusion's accumulator of integers, over the keys of floats.
+/// Runs DataFusion's integer accumulator on the sort keys of floats.
 struct Ordered {
     keys: Keys,
     inner: Box<dyn GroupsAccumulator>,

@@ -1,5 +1,7 @@
-//! `from_text(text, how)`: what a field of delimited text means. Scans put it above the text that they read, so that queries
-//! find the values of our own readers; so with keys and vectors of Parquet files. `how` is JSON: column, type and options.
+//! `from_text(text, how)`: parses a field of a delimited text file into its column type.
+//!
+//! Scans apply this function to the strings that they read, so that queries see the same values as Sheaf's own readers.
+//! It also converts key and vector columns of Parquet files. `how` is a JSON [`ConversionSpec`].
 
 use std::sync::{Arc, LazyLock};
 
@@ -15,34 +17,34 @@ use sheaf_job::CsvOptions;
 use crate::batches::cast_strict;
 use crate::{text, types, vectors};
 
-/// The function.
+/// The `from_text` scalar function.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct FromText;
 
-/// The function, to be called.
+/// Returns the shared `from_text` UDF.
 pub(crate) fn from_text() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(ScalarUDF::from(FromText)));
     Arc::clone(&FUNCTION)
 }
 
-/// How a column is read.
+/// Describes how to convert a column: its name, target type and CSV options.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct How {
-    /// Its name.
+    /// The column name.
     pub(crate) column: String,
-    /// Name of its type.
+    /// The name of the target type.
     pub(crate) kind: String,
-    /// How its table is written.
+    /// The CSV options of the column's table.
     pub(crate) csv: CsvOptions,
 }
 
 impl How {
     fn of(argument: Option<&ScalarValue>) -> Result<(How, DataType)> {
-        let Some(ScalarValue::Utf8(Some(how))) = argument else { return plan_err!("from_text takes a text, and how it is read") };
+        let Some(ScalarValue::Utf8(Some(how))) = argument else { return plan_err!("from_text expects a string and a JSON conversion specification") };
         let read = serde_json::from_str::<How>(how).ok().and_then(|how| Some((types::parse(&how.kind)?, how)));
         match read {
             Some((kind, how)) => Ok((how, kind)),
-            None => plan_err!("from_text cannot read `{how}`"),
+            None => plan_err!("from_text got an invalid conversion specification: `{how}`"),
         }
     }
 }
@@ -58,7 +60,7 @@ impl ScalarUDFImpl for FromText {
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        plan_err!("from_text says its type by what it is given")
+        plan_err!("the return type of from_text depends on its second argument")
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
@@ -73,9 +75,9 @@ impl ScalarUDFImpl for FromText {
             if let Some(vectors) = texts.as_struct_opt() {
                 return vectors::dense(vectors).map_err(|message| exec_datafusion_err!("column `{}`: {message}", how.column));
             }
-            // Bytes that nobody called text.
+            // A binary column may contain bytes that are not valid UTF-8.
             let Ok(texts) = cast_strict(texts, &DataType::Utf8) else {
-                return exec_err!("column `{0}` has bytes that are no text: leave it out by SELECT * EXCLUDE ({0})", how.column);
+                return exec_err!("column `{0}` contains bytes that are not valid UTF-8; drop it with SELECT * EXCLUDE ({0})", how.column);
             };
             match text::values(&texts, &how.column, &kind, &how.csv) {
                 Ok(values) => Ok(values),

@@ -1,6 +1,7 @@
-//! `hash_random(seed, key, …)`: a number in [0, 1) that depends on the seed and on the values of the key alone, so that
-//! every worker draws the same for the same row. The key is hashed as row ids are, and the hash is the counter of the
-//! Philox stream of (seed, "hash_random").
+//! `hash_random(seed, key, …)`: a deterministic pseudorandom number in [0, 1).
+//!
+//! The result depends only on the seed and the key values, so every worker computes the same number for the same row.
+//! The key is hashed like a row ID, and the hash is the counter of the Philox stream for `(seed, "hash_random")`.
 
 use std::sync::Arc;
 
@@ -15,10 +16,10 @@ use crate::batches::cast_strict;
 use crate::rowid::RowValues;
 use crate::types;
 
-/// Purpose of the stream.
+/// The function name, which also identifies its random stream.
 const PURPOSE: &str = "hash_random";
 
-/// The function.
+/// The `hash_random` scalar function.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct HashRandom;
 
@@ -38,10 +39,10 @@ impl ScalarUDFImpl for HashRandom {
             return plan_err!("hash_random takes a seed and at least one key column");
         }
         if !seed.is_integer() {
-            return plan_err!("the seed of hash_random is a whole number, not {seed}");
+            return plan_err!("the seed of hash_random must be an integer, got {seed}");
         }
         match keys.iter().find(|k| !k.is_null() && types::prepared_type(k).is_none()) {
-            Some(other) => plan_err!("hash_random has no hash for a key of the type {other}: cast it to text or a number"),
+            Some(other) => plan_err!("hash_random does not support keys of type {other}; cast the key to a string or a number"),
             None => Ok(DataType::Float64),
         }
     }
@@ -59,13 +60,13 @@ impl ScalarUDFImpl for HashRandom {
     }
 }
 
-/// A key column in the type under which prepared columns are hashed; a column of nulls is a null of any type.
+/// Casts a key column to the type in which prepared columns are hashed. A column of type `Null` is cast to `Int64`.
 fn key(value: &ColumnarValue, rows: usize) -> Result<ArrayRef> {
     let array = value.to_array(rows)?;
     let data_type = if array.data_type().is_null() { Some(DataType::Int64) } else { types::prepared_type(array.data_type()) };
     match data_type {
         Some(data_type) => cast_strict(&array, &data_type),
-        None => exec_err!("hash_random has no hash for a key of the type {}", array.data_type()),
+        None => exec_err!("hash_random does not support keys of type {}", array.data_type()),
     }
 }
 

@@ -1,5 +1,7 @@
-//! The scalar functions in the SQL of a `history` section: range checks that name the column, and calendar arithmetic in a
-//! time zone. The `no_look_ahead` check uses `history_seconds` too. Times are nanosecond timestamps without a zone, in UTC.
+//! Internal scalar functions for point-in-time features (the `history` section of a job file).
+//!
+//! They provide range checks whose errors name the column, and calendar arithmetic in a time zone. The `no_look_ahead`
+//! check also uses `history_seconds`. Times are nanosecond timestamps in UTC, without a time zone annotation.
 
 use std::sync::{Arc, LazyLock};
 
@@ -15,13 +17,14 @@ use crate::batches::in_range;
 
 const SECOND_NS: i64 = 1_000_000_000;
 const DAY_SECONDS: i64 = 86_400;
-/// The start of the years 1678 and 2262, between which nanosecond timestamps have room for a zone's offset.
+/// The supported range: the start of 1678 up to the start of 2262. Within it, adding a time zone offset cannot overflow
+/// a nanosecond timestamp.
 const FIRST: i64 = -9_214_560_000 * SECOND_NS;
 const END: i64 = 9_214_646_400 * SECOND_NS;
-/// The time given to an event from 2262 on: after every row, in every time zone.
+/// The timestamp assigned to events from 2262 on. It is later than every row in every time zone.
 const NEVER: i64 = END + 2 * DAY_SECONDS * SECOND_NS;
 
-/// All of these functions.
+/// All history functions.
 pub(super) const HISTORY_FUNCTIONS: [HistoryFunction; 6] = [
     HistoryFunction::Time,
     HistoryFunction::Seconds,
@@ -31,20 +34,22 @@ pub(super) const HISTORY_FUNCTIONS: [HistoryFunction; 6] = [
     HistoryFunction::Shift,
 ];
 
-/// One of the functions. All arguments but the first are constants.
+/// A history function. All arguments except the first must be constants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum HistoryFunction {
     /// `history_time(time, label, is_event)` converts a date or timestamp.
     Time,
-    /// `history_seconds(time, label)` fails if a number cannot be seconds since 1970, and makes NaN null. Other types pass.
+    /// `history_seconds(time, label)` fails if a number is implausible as seconds since 1970, and turns NaN into null.
+    /// Other types are returned unchanged.
     Seconds,
-    /// `history_key(float, label)` returns a key, or fails if it is too large to tell integers apart.
+    /// `history_key(float, label)` returns the key, or fails if it is too large to represent every integer exactly.
     Key,
     /// `history_day(time, zone)` returns the local date, as its midnight in UTC.
     Day,
     /// `history_midnight(day, zone)` returns the first instant of that local date.
     Midnight,
-    /// `history_shift(time, zone, days)` returns the seconds by which the clocks went forward in the days before.
+    /// `history_shift(time, zone, days)` returns the change in the zone's UTC offset over the preceding `days`, in
+    /// seconds.
     Shift,
 }
 
@@ -114,7 +119,8 @@ fn to_nanoseconds(values: &ArrayRef) -> Result<TimestampNanosecondArray> {
     Ok(times.as_primitive::<TimestampNanosecondType>().clone().with_timezone_opt(None::<Arc<str>>))
 }
 
-/// Converts the times of rows or events. An event in the far future, such as 9999-12-31 for "never", counts for no row.
+/// Converts the timestamps of rows or events. An event in the far future, such as 9999-12-31 for "never", falls into no
+/// row's window.
 fn convert_times(values: &ArrayRef, label: &str, is_event: bool) -> Result<TimestampNanosecondArray> {
     let times = to_nanoseconds(values)?;
     if times.values().iter().all(|time| (FIRST..END).contains(time)) {
@@ -125,7 +131,7 @@ fn convert_times(values: &ArrayRef, label: &str, is_event: bool) -> Result<Times
         Some(row) => {
             let value = array_value_to_string(values.as_ref(), row)?;
             let fix = if is_event { "exclude such events with `where`" } else { "filter such rows out in a table with `sql`" };
-            exec_err!("{label} holds {value}, but `history` supports only the years 1678 to 2261; {fix}")
+            exec_err!("{label} contains {value}, but `history` supports only the years 1678 to 2261; {fix}")
         }
     }
 }
@@ -155,22 +161,21 @@ fn check_seconds(times: ArrayRef, label: &str) -> Result<ArrayRef> {
             continue;
         };
         return exec_err!(
-            "{label} holds {number}, which {problem}; numbers in a `time` column are read as seconds since 1970, so convert \
-             the column in a table with `sql`, by {conversion}"
+            "{label} contains {number}, which {problem}; numbers in a `time` column are read as seconds since 1970, so convert \
+             the column in a table with `sql`, using {conversion}"
         );
     }
     Ok(nullif(&times, &BooleanArray::from_unary(numbers, f64::is_nan))?)
 }
 
-/// Fails if a floating-point key is so large that neighbouring integers share it.
+/// Fails if a floating-point key is so large that adjacent integers round to the same value.
 fn check_key(keys: &ArrayRef, label: &str) -> Result<()> {
     let digits = if *keys.data_type() == DataType::Float64 { f64::MANTISSA_DIGITS } else { f32::MANTISSA_DIGITS };
     let (limit, wide) = ((1_u64 << digits) as f64, cast(keys, &DataType::Float64)?);
     match wide.as_primitive::<Float64Type>().iter().flatten().find(|key| key.is_finite() && key.abs() >= limit) {
         None => Ok(()),
         Some(key) => exec_err!(
-            "{label} holds the key {key}, but one side of `history` has floating-point keys, which cannot tell integers of \
-             2^{digits} and more apart; store the keys of both tables as integers or strings"
+            "{label} contains the key {key}, but one side of `history` has floating-point keys, which cannot distinguish integers of 2^{digits} or more; store the keys of both tables as integers or strings"
         ),
     }
 }

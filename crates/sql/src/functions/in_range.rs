@@ -1,5 +1,8 @@
-//! `time_in_range(t)`: a date or time as nanoseconds since 1970, the earliest or latest of them for one beyond (1677 and 2262). The
-//! rules of SQL put it around what is compared with nanoseconds: a contract that ends in 9999 ends later than any of them.
+//! `time_in_range(t)`: a saturating cast of a date or timestamp to nanoseconds.
+//!
+//! Values outside the nanosecond range (1677 to 2262) are clamped to its ends. The SQL rewrite rules apply this
+//! function to values that are compared with nanosecond timestamps, so that a date such as 9999-12-31 compares as later
+//! instead of overflowing.
 
 use std::sync::{Arc, LazyLock};
 
@@ -10,11 +13,11 @@ use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, Sca
 
 use crate::batches::in_range;
 
-/// The function.
+/// The `time_in_range` scalar function.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct TimeInRange;
 
-/// The function, to be called.
+/// Returns the shared `time_in_range` UDF.
 pub(crate) fn time_in_range() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(ScalarUDF::from(TimeInRange)));
     Arc::clone(&FUNCTION)
@@ -34,14 +37,14 @@ impl ScalarUDFImpl for TimeInRange {
         match args {
             [DataType::Date32] => Ok(DataType::Timestamp(TimeUnit::Nanosecond, None)),
             [DataType::Timestamp(_, zone)] => Ok(DataType::Timestamp(TimeUnit::Nanosecond, zone.clone())),
-            _ => plan_err!("time_in_range takes a date or a time"),
+            _ => plan_err!("time_in_range expects a date or a timestamp"),
         }
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let found = |values: &ArrayRef| match in_range(values) {
             Some(times) => Ok(times),
-            None => exec_err!("{} is no date or time", values.data_type()),
+            None => exec_err!("{} is not a date or timestamp type", values.data_type()),
         };
         match args.args.as_slice() {
             [ColumnarValue::Scalar(value)] => {

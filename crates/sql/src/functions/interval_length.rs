@@ -1,5 +1,7 @@
-//! `interval_length(i)`: how long an interval is, nanoseconds, with months of 30 days and days of 24 hours. The rules of SQL
-//! put it around what is compared: Arrow compares months, then days, then the rest, and finds 30 hours shorter than a day.
+//! `interval_length(i)`: the length of an interval in nanoseconds, assuming 30-day months and 24-hour days.
+//!
+//! The SQL rewrite rules apply it to intervals that are compared. Arrow compares months, then days, then nanoseconds,
+//! and would consider 30 hours shorter than one day.
 
 use std::sync::{Arc, LazyLock};
 
@@ -12,14 +14,14 @@ use crate::batches::cast_strict;
 
 const DAY_NS: i128 = 86_400_000_000_000;
 const MONTH_DAYS: i128 = 30;
-/// Every length has fewer digits, so nothing overflows.
+/// The result type, which is wide enough for any interval.
 const LENGTH: DataType = DataType::Decimal128(38, 0);
 
-/// The function.
+/// The `interval_length` scalar function.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct IntervalLength;
 
-/// The function, to be called.
+/// Returns the shared `interval_length` UDF.
 pub(crate) fn interval_length() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(ScalarUDF::from(IntervalLength)));
     Arc::clone(&FUNCTION)
@@ -38,7 +40,7 @@ impl ScalarUDFImpl for IntervalLength {
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         match args {
             [DataType::Interval(_) | DataType::Duration(_) | DataType::Null] => Ok(LENGTH),
-            _ => plan_err!("interval_length takes an interval or a difference of times"),
+            _ => plan_err!("interval_length expects an interval or a duration"),
         }
     }
 
@@ -69,7 +71,7 @@ fn lengths(values: &ArrayRef) -> Result<ArrayRef> {
         DataType::Interval(_) => cast_strict(values, &DataType::Interval(IntervalUnit::MonthDayNano))?
             .as_primitive::<IntervalMonthDayNanoType>()
             .unary(|i| (i128::from(i.months) * MONTH_DAYS + i128::from(i.days)) * DAY_NS + i128::from(i.nanoseconds)),
-        other => return exec_err!("{other} is no interval"),
+        other => return exec_err!("{other} is not an interval type"),
     };
     Ok(Arc::new(lengths.with_data_type(LENGTH)))
 }

@@ -34,7 +34,8 @@ impl ScalarUDFImpl for KeepCast {
         NAME
     }
 
-    /// The name includes the type of the cast. DataFusion computes join keys beside their inputs, and needs distinct names.
+    /// Includes the cast's type in the name. DataFusion projects join keys next to their input columns, so the names
+    /// must differ.
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         let [value] = take_function_args(NAME, args)?;
         Ok(format!("{NAME}({value})"))

@@ -1,5 +1,7 @@
-//! Window functions that know by themselves whether they skip nulls and whether their rows come in reverse. DataFusion says
-//! both beside the function, and the format in which plans travel to other processes has no field for either.
+//! Window functions that carry their own `IGNORE NULLS` and reversal flags.
+//!
+//! DataFusion stores both flags in the plan rather than in the function, and its plan serialization format has no field
+//! for either. Wrapping the function preserves them when a plan is sent to a worker.
 
 use std::sync::Arc;
 
@@ -14,24 +16,24 @@ use datafusion::logical_expr::{
 use datafusion::physical_expr::PhysicalExpr;
 use serde::{Deserialize, Serialize};
 
-/// A window function of DataFusion's with what the plan would say beside it.
+/// A DataFusion window function together with its [`WindowFlags`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Kept {
     function: Arc<WindowUDF>,
     ways: Ways,
 }
 
-/// How a window function goes over its rows.
+/// The evaluation flags of a window function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ways {
-    /// From the last row of a partition to the first.
+    /// Whether the partition is evaluated from its last row to its first.
     reversed: bool,
-    /// As if rows without a value were not there.
+    /// Whether rows with a null value are skipped (`IGNORE NULLS`).
     ignore_nulls: bool,
 }
 
-/// The function with its treatment of nulls in it. One that is kept already stays.
+/// Wraps `function` so that it carries `ignore_nulls`. A function that is already wrapped is returned unchanged.
 pub fn keep(function: &Arc<WindowUDF>, ignore_nulls: bool) -> Arc<WindowUDF> {
     match function.inner().is::<Kept>() {
         true => Arc::clone(function),
@@ -39,7 +41,7 @@ pub fn keep(function: &Arc<WindowUDF>, ignore_nulls: bool) -> Arc<WindowUDF> {
     }
 }
 
-/// The function of a name as it travelled; `None`: there is none of this name.
+/// Reconstructs a deserialized window function from its name and flags. Returns `None` if the name is unknown.
 pub fn named(name: &str, ways: Ways) -> Option<Arc<WindowUDF>> {
     all_default_window_functions().into_iter().find(|function| function.name() == name).map(|function| with(function, ways))
 }
@@ -49,7 +51,7 @@ fn with(function: Arc<WindowUDF>, ways: Ways) -> Arc<WindowUDF> {
 }
 
 impl Kept {
-    /// What [`named`] makes it of again, beside its name.
+    /// Returns the flags that [`from_name_and_flags`] needs to reconstruct this function.
     pub fn ways(&self) -> Ways {
         self.ways
     }
@@ -102,7 +104,7 @@ impl WindowUDFImpl for Kept {
         self.function.documentation()
     }
 
-    /// Which rows it needs beyond a limit is said of rows in their order.
+    /// The inner function's limit effect assumes forward order, so it is unknown when reversed.
     fn limit_effect(&self, args: &[Arc<dyn PhysicalExpr>]) -> LimitEffect {
         if self.ways.reversed { LimitEffect::Unknown } else { self.function.inner().limit_effect(args) }
     }

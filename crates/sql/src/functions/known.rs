@@ -1,4 +1,4 @@
-//! The functions that SQL knows here, for people who look one up.
+//! The catalog of SQL functions, with usage and descriptions for users.
 
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::Documentation;
@@ -6,22 +6,22 @@ use serde::Serialize;
 
 use super::RANDOM;
 
-/// A function.
+/// The documentation of one SQL function.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Known {
-    /// Its name.
+    /// The function name.
     pub name: String,
     /// `scalar`, `aggregate` or `window`.
     pub kind: &'static str,
-    /// How it is called.
+    /// The call syntax.
     pub usage: String,
-    /// What it gives, in a sentence.
+    /// A one-sentence description.
     pub about: String,
-    /// Other names of it.
+    /// The function's aliases.
     pub also: Vec<String>,
 }
 
-/// Refused, or put into plans by the rules of SQL alone.
+/// Functions that are not listed, because they are rejected or only inserted by the SQL rewrite rules.
 const HIDDEN: &[&str] = &[
     "approx_percentile_cont_with_weight",
     "as_trained",
@@ -48,34 +48,34 @@ const HIDDEN: &[&str] = &[
     "version",
 ];
 
-/// Functions of ours, and words that are written as others have them.
+/// The name, usage and description of Sheaf's own functions, and of forms accepted from other SQL dialects.
 #[rustfmt::skip]
 const OURS: &[(&str, &str, &str)] = &[
-    ("add_months", "add_months(date, n)", "The date n months later, or the last day of that month."),
-    ("anova", "anova(group, x)", "F of an analysis of variance; anova_p gives the probability of as much by chance."),
-    ("chi_squared", "chi_squared(a, b)", "Pearson's test whether two categories hang together; chi_squared_p gives its p-value."),
-    ("chi_squared_fit", "chi_squared_fit(observed, expected)", "Pearson's goodness of fit, over a row for each category; chi_squared_fit_p gives its p-value."),
-    ("corr_p", "corr_p(x, y)", "The probability of a correlation as strong by chance."),
-    ("date_add", "date_add(date, n)", "The date n days later; with an INTERVAL in place of n as long as that."),
-    ("date_diff", "date_diff('day', from, to)", "How many units begin after the first time and up to the second: year, quarter, month, week, day, hour, minute, second."),
-    ("date_sub", "date_sub(date, n)", "The date n days earlier; with an INTERVAL in place of n as long as that."),
+    ("add_months", "add_months(date, n)", "The date n months later, clamped to the last day of that month."),
+    ("anova", "anova(group, x)", "The F statistic of a one-way analysis of variance; anova_p gives its p-value."),
+    ("chi_squared", "chi_squared(a, b)", "Pearson's chi-squared test of independence of two categorical columns; chi_squared_p gives its p-value."),
+    ("chi_squared_fit", "chi_squared_fit(observed, expected)", "Pearson's chi-squared goodness-of-fit test, with one row per category; chi_squared_fit_p gives its p-value."),
+    ("corr_p", "corr_p(x, y)", "The p-value of the Pearson correlation."),
+    ("date_add", "date_add(date, n)", "The date n days later; n may also be an INTERVAL."),
+    ("date_diff", "date_diff('day', from, to)", "The number of unit boundaries between two timestamps; units are year, quarter, month, week, day, hour, minute and second."),
+    ("date_sub", "date_sub(date, n)", "The date n days earlier; n may also be an INTERVAL."),
     ("expm1", "expm1(x)", "exp(x) - 1, accurate for x near 0; the inverse of log1p."),
-    ("hash_random", "hash_random(seed, key, …)", "A number in [0, 1) that depends on the seed and the keys alone."),
+    ("hash_random", "hash_random(seed, key, …)", "A pseudorandom number in [0, 1) that depends only on the seed and the keys."),
     ("if", "if(condition, a, b)", "CASE WHEN condition THEN a ELSE b END."),
     ("kendall", "kendall(x, y)", "Kendall's rank correlation τ-b; kendall_p gives its p-value."),
-    ("ks", "ks(group, x)", "Largest distance between the distributions of two groups (Kolmogorov, Smirnov); ks_p gives its p-value."),
-    ("ks_normal", "ks_normal(z)", "Largest distance from the standard normal distribution; ks_normal_p gives its p-value."),
-    ("ks_uniform", "ks_uniform(u)", "Largest distance from the uniform distribution from 0 to 1; ks_uniform_p gives its p-value."),
+    ("ks", "ks(group, x)", "The two-sample Kolmogorov-Smirnov statistic of two groups; ks_p gives its p-value."),
+    ("ks_normal", "ks_normal(z)", "The Kolmogorov-Smirnov statistic against the standard normal distribution; ks_normal_p gives its p-value."),
+    ("ks_uniform", "ks_uniform(u)", "The Kolmogorov-Smirnov statistic against the uniform distribution on [0, 1]; ks_uniform_p gives its p-value."),
     ("last_day", "last_day(date)", "The last day of the month."),
     ("log1p", "log1p(x)", "ln(1 + x), accurate for x near 0."),
-    ("months_between", "months_between(to, from)", "Months from one time to another, parts of a month as parts of 31 days."),
-    ("mutual_information", "mutual_information(a, b)", "What one category says of another, in nats; mutual_information_p gives the p-value of the G test."),
-    ("ngrams", "ngrams(words, n)", "All runs of n words of a list, each as one text."),
-    ("now", "now()", "The time at which the question was asked or the job submitted, in UTC."),
-    ("remove_stop_words", "remove_stop_words(words, 'english')", "A list of words without those that say nothing in a language, by NLTK's lists."),
+    ("months_between", "months_between(to, from)", "The number of months between two timestamps; the fractional part assumes 31-day months."),
+    ("mutual_information", "mutual_information(a, b)", "The mutual information of two categorical columns, in nats; mutual_information_p gives the p-value of the G-test."),
+    ("ngrams", "ngrams(words, n)", "The word n-grams of a list of words, each as one string."),
+    ("now", "now()", "The time at which the query or job was submitted, in UTC."),
+    ("remove_stop_words", "remove_stop_words(words, 'english')", "Removes the stop words of a language from a list of words, using NLTK's lists."),
     ("spearman", "spearman(x, y)", "Spearman's rank correlation; spearman_p gives its p-value."),
-    ("tokenize", "tokenize(text [, pattern])", "The words of a text in lower case: those of Unicode, or what a regular expression finds."),
-    ("year", "year(t)", "A part of a date; so are quarter, month, week, day, dayofyear, hour and minute."),
+    ("tokenize", "tokenize(text [, pattern])", "Splits a string into lowercase words, at Unicode word boundaries or by matching a regular expression."),
+    ("year", "year(t)", "Extracts the year of a date; quarter, month, week, day, dayofyear, hour and minute work the same way."),
 ];
 
 /// Returns the functions that a user can call in a session, sorted by name.
@@ -93,7 +93,7 @@ pub(crate) fn list_functions(state: &SessionState) -> Vec<Known> {
     let words = ["if", "year"].into_iter().map(|name| of(name, "scalar", &[], None));
     let mut all: Vec<Known> = scalar.chain(aggregate).chain(window).chain(words).collect();
     all.retain(|function| !HIDDEN.contains(&function.name.as_str()) && !RANDOM.contains(&function.name.as_str()));
-    // Aggregates stand among the windows as well.
+    // A name can be registered more than once: as an alias, or as both an aggregate and a window function.
     all.sort();
     all.dedup_by(|a, b| a.name == b.name);
     all

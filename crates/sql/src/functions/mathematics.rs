@@ -1,5 +1,7 @@
-//! Mathematical functions of SQL in our own arithmetic, under DataFusion's names: a table of name and kernel. They take
-//! and give f64; integers, decimals and f32 become f64 first, and null gives null.
+//! Reproducible SQL math functions that override DataFusion's and do not call the platform's libm.
+//!
+//! Each function is one table entry with a name and a kernel. Arguments are coerced to `Float64`, results are
+//! `Float64`, and a null argument gives null.
 
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
@@ -12,12 +14,12 @@ use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, TypeSignature, Volatility};
 use sheaf_learn::math;
 
-/// Of one argument: over a whole array, so that the function is known inside the loop.
+/// A kernel of one argument. It takes a whole array so that the scalar function can be inlined into the loop.
 type One = fn(&Float64Array) -> Float64Array;
-/// Of two arguments.
+/// A kernel of two arguments.
 type Two = fn(&Float64Array, &Float64Array) -> Result<Float64Array, ArrowError>;
 
-/// All of them.
+/// All math functions.
 pub(super) const FUNCTIONS: [Math; 23] = [
     one("acos", |x| unary(x, math::acos)),
     one("acosh", |x| unary(x, math::acosh)),
@@ -33,7 +35,7 @@ pub(super) const FUNCTIONS: [Math; 23] = [
     one("exp", |x| unary(x, math::exp)),
     one("expm1", |x| unary(x, math::expm1)),
     one("ln", |x| unary(x, math::ln)),
-    // log(x) is to the base 10.
+    // `log(x)` with one argument uses base 10.
     Math { one: Some(|x| unary(x, math::log10)), ..two("log", |base, x| binary(base, x, math::log)) },
     one("log10", |x| unary(x, math::log10)),
     one("log1p", |x| unary(x, math::log1p)),
@@ -45,7 +47,7 @@ pub(super) const FUNCTIONS: [Math; 23] = [
     one("tanh", |x| unary(x, math::tanh)),
 ];
 
-/// A function by its name, and what computes it.
+/// A math function with a unary kernel, a binary kernel, or both.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Math {
     name: &'static str,

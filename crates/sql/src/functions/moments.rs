@@ -1,5 +1,7 @@
-//! `to_timestamp` and its kin with formats. DataFusion 55 promises times in the session's zone and gives some without one, so that the
-//! rows do not fit their columns.
+//! Wrappers for the `to_timestamp*` functions that fix the time zone of their result.
+//!
+//! DataFusion 55 declares a result in the session time zone, but returns timestamps without a zone for some calls with
+//! a format. The data then does not match the schema. The wrappers cast the result to the declared type.
 
 use std::sync::LazyLock;
 
@@ -13,7 +15,7 @@ use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, Sca
 
 use crate::types;
 
-/// All of them, in UTC.
+/// DataFusion's five `to_timestamp*` functions, configured for UTC.
 static THEIRS: LazyLock<[ScalarUDF; 5]> = LazyLock::new(|| {
     let mut config = ConfigOptions::default();
     config.execution.time_zone = Some(types::UTC.to_owned());
@@ -26,11 +28,11 @@ static THEIRS: LazyLock<[ScalarUDF; 5]> = LazyLock::new(|| {
     ]
 });
 
-/// One of them by its place.
+/// Wraps the function at this index of [`BUILTINS`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct ToTimestamp(usize);
 
-/// All of them.
+/// Returns the wrappers of all `to_timestamp*` functions.
 pub(super) fn all() -> [ToTimestamp; 5] {
     [0, 1, 2, 3, 4].map(ToTimestamp)
 }

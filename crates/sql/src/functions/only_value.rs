@@ -1,6 +1,7 @@
-//! What a subquery in the place of a value is: the value of its only row, null where it has none, and an error where it has
-//! several. `only_row` gathers the rows of the subquery, `only_value` looks at them where the value is used: rows that nobody
-//! asks for are no error. The rules of SQL put both there.
+//! Scalar subqueries: the value of the only row, null if there is no row, and an error if there are several.
+//!
+//! The SQL rewrite rules insert two functions. The aggregate `only_row` collects the subquery's rows, and `only_value`
+//! extracts the value where it is used. A subquery with several rows is therefore an error only if its value is needed.
 
 use std::sync::{Arc, LazyLock};
 
@@ -15,16 +16,17 @@ use datafusion::logical_expr::{
     Signature, Volatility,
 };
 
-/// What `only_row` gives: null for no row, a list of the value for one, an empty list for several.
+/// Returns the result type of `only_row`. The result is null for no rows, a one-element list for one row, and an empty
+/// list for several.
 fn rows_of(value: &DataType) -> DataType {
     DataType::List(Arc::new(Field::new_list_field(value.clone(), true)))
 }
 
-/// `only_row(x)`.
+/// The `only_row(x)` aggregate.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct OnlyRow;
 
-/// `only_row`, to be called.
+/// Returns the shared `only_row` UDAF.
 pub(crate) fn only_row() -> Arc<AggregateUDF> {
     static FUNCTION: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| Arc::new(AggregateUDF::from(OnlyRow)));
     Arc::clone(&FUNCTION)
@@ -50,7 +52,7 @@ impl AggregateUDFImpl for OnlyRow {
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         match args.return_field.data_type() {
             DataType::List(field) => Ok(Box::new(Rows { value: field.data_type().clone(), seen: Seen::None })),
-            other => exec_err!("only_row gives no {other}"),
+            other => exec_err!("only_row cannot return type {other}"),
         }
     }
 
@@ -67,7 +69,7 @@ impl AggregateUDFImpl for OnlyRow {
     }
 }
 
-/// Rows so far; of several none is kept, so that any order gives the same.
+/// The rows seen so far. With several rows no value is retained, so the state does not depend on row order.
 #[derive(Debug)]
 enum Seen {
     None,
@@ -125,11 +127,12 @@ impl Accumulator for Rows {
     }
 }
 
-/// `only_value(rows, …)`; what else it takes is not looked at: columns of the outer query keep it above their join.
+/// The `only_value(rows, …)` function. Extra arguments are ignored: they are columns of the outer query, which keep the
+/// optimizer from pushing the call below the join.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct OnlyValue;
 
-/// `only_value`, to be called.
+/// Returns the shared `only_value` UDF.
 pub(crate) fn only_value() -> Arc<ScalarUDF> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(ScalarUDF::from(OnlyValue)));
     Arc::clone(&FUNCTION)
@@ -148,7 +151,7 @@ impl ScalarUDFImpl for OnlyValue {
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         match args {
             [DataType::List(field), ..] => Ok(field.data_type().clone()),
-            _ => plan_err!("only_value takes what only_row gives"),
+            _ => plan_err!("only_value expects the result of only_row"),
         }
     }
 
@@ -158,11 +161,12 @@ impl ScalarUDFImpl for OnlyValue {
                 Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&values(&rows.to_array()?)?, 0)?))
             }
             Some(ColumnarValue::Array(rows)) => Ok(ColumnarValue::Array(values(rows)?)),
-            None => exec_err!("only_value takes what only_row gives"),
+            None => exec_err!("only_value expects the result of only_row"),
         }
     }
 }
 
+/// Extracts the single value of each list, or fails if a list marks several rows.
 fn values(rows: &ArrayRef) -> Result<ArrayRef> {
     let rows = rows.as_list::<i32>();
     let mut places = arrow::array::PrimitiveBuilder::<UInt32Type>::with_capacity(rows.len());
@@ -172,8 +176,7 @@ fn values(rows: &ArrayRef) -> Result<ArrayRef> {
             (true, 1) => places.append_value(ends[0] as u32),
             (true, _) => {
                 return exec_err!(
-                    "a subquery in the place of a value gave more than one row: take one of them with max, min or ORDER BY … LIMIT 1, \
-                     or write IN, ANY or a join"
+                    "a scalar subquery returned more than one row; select one row with max, min or ORDER BY … LIMIT 1, or use IN, ANY or a join"
                 );
             }
         }

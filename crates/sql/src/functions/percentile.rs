@@ -117,7 +117,7 @@ impl PercentileCall {
     }
 }
 
-/// Returns the values that are not null.
+/// Returns the non-null values as `f64`.
 fn doubles(values: &ArrayRef) -> Result<Vec<f64>> {
     Ok(cast(values, &DataType::Float64)?.as_primitive::<Float64Type>().iter().flatten().collect())
 }

@@ -1,5 +1,7 @@
-//! Tests as aggregates: how strongly two columns hang together, and the probability of as much by chance. The rows of a group are
-//! gathered and looked at as a whole, in an order of their own, so that the result does not depend on how they came.
+//! Statistical hypothesis tests as SQL aggregates: correlation, chi-squared, ANOVA and Kolmogorov-Smirnov.
+//!
+//! Each test has a function for its statistic and one, ending in `_p`, for its p-value. All rows of a group are
+//! buffered and put into a canonical order, so the result does not depend on row order.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -16,7 +18,7 @@ use sheaf_learn::statistics::relations::Tested;
 
 use crate::batches::cast_strict;
 
-/// What is measured.
+/// The statistic that a test computes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Measure {
     Pearson,
@@ -31,7 +33,7 @@ enum Measure {
     Uniform,
 }
 
-/// A measure, or its p-value.
+/// An aggregate that returns a test statistic or its p-value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Test {
     name: &'static str,
@@ -65,23 +67,24 @@ const TESTS: [Test; 19] = [
     test("ks_uniform_p", Measure::Uniform, true),
 ];
 
-/// Names of all tests.
+/// Returns the names of all test functions.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     TESTS.iter().map(|test| test.name)
 }
 
-/// All tests.
+/// Returns all test functions.
 pub(crate) fn all() -> impl Iterator<Item = Arc<AggregateUDF>> {
     TESTS.into_iter().map(|test| Arc::new(AggregateUDF::from(test)))
 }
 
 impl Test {
-    /// How many arguments it takes, and that in words. A single one stands for both.
+    /// Returns the number of arguments, and the same in words for error messages. A single argument is stored in both
+    /// columns.
     fn takes(self) -> (usize, &'static str) {
         if matches!(self.measure, Measure::Normal | Measure::Uniform) { (1, "one column") } else { (2, "two columns") }
     }
 
-    /// What the two arguments are read as.
+    /// Returns the types that the two arguments are cast to.
     fn types(self) -> [DataType; 2] {
         match self.measure {
             Measure::Pearson | Measure::Spearman | Measure::Kendall | Measure::Fit | Measure::Normal | Measure::Uniform => {
@@ -116,11 +119,11 @@ impl AggregateUDFImpl for Test {
         let wanted = self.types();
         let (count, columns) = self.takes();
         if given.len() != count {
-            return plan_err!("{} takes {}, and is given {}", self.name, columns, given.len());
+            return plan_err!("{} expects {}, got {}", self.name, columns, given.len());
         }
         for (given, wanted) in given.iter().zip(&wanted) {
             if *wanted == DataType::Float64 && !(given.is_numeric() || given.is_null() || *given == DataType::Boolean) {
-                return plan_err!("{} takes numbers here, and is given {given}", self.name);
+                return plan_err!("{} expects a numeric argument, got {given}", self.name);
             }
         }
         Ok(wanted[..count].to_vec())
@@ -147,11 +150,11 @@ impl AggregateUDFImpl for Test {
     }
 }
 
-/// Rows of a group.
+/// Buffers the rows of one group.
 #[derive(Debug)]
 struct Gathered {
     test: Test,
-    /// Pieces of them, as structs of both columns.
+    /// The buffered batches, each a struct array of both columns.
     rows: Vec<StructArray>,
 }
 
@@ -163,7 +166,7 @@ impl Gathered {
         Ok(())
     }
 
-    /// Both columns where both have a value.
+    /// Returns the rows in which neither column is null, read with `a` and `b`.
     fn pairs<A: Ord, B>(&self, a: impl Fn(&ArrayRef, usize) -> A, b: impl Fn(&ArrayRef, usize) -> B) -> Vec<(A, B)> {
         let mut out = Vec::new();
         for rows in &self.rows {
@@ -178,7 +181,7 @@ impl Gathered {
         let text = |column: &ArrayRef, row: usize| column.as_string::<i32>().value(row).to_owned();
         let number = |column: &ArrayRef, row: usize| column.as_primitive::<Float64Type>().value(row);
         let numbers = || {
-            // Bits have an order, floats have none.
+            // `pairs` requires `Ord`, which `f64` lacks, so the first column is passed as bits.
             let pairs = self.pairs(|column, row| number(column, row).to_bits(), number);
             let mut pairs: Vec<(f64, f64)> = pairs.into_iter().map(|(x, y)| (f64::from_bits(x), y)).collect();
             pairs.retain(|(x, y)| x.is_finite() && y.is_finite());
@@ -224,7 +227,7 @@ impl Accumulator for Gathered {
         Ok(())
     }
 
-    /// Null where there is nothing to measure.
+    /// Returns null if the statistic is undefined, for example for an empty group.
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let rows: usize = self.rows.iter().map(Array::len).sum();
         let tested = if rows == 0 { Tested { score: f64::NAN, p: f64::NAN } } else { self.tested() };

@@ -1,4 +1,5 @@
-//! Texts as lists of words: `tokenize`, `ngrams` and `remove_stop_words`, as feature steps take them apart.
+//! Text functions on lists of words: `tokenize`, `ngrams` and `remove_stop_words`. They use the same tokenizer as the
+//! feature steps.
 
 use std::borrow::Cow;
 use std::collections::hash_map::Entry;
@@ -14,10 +15,10 @@ use sheaf_learn::text::{Analysis, Analyzer, LONGEST, to_nfc};
 
 use crate::batches::cast_strict;
 
-/// The functions.
+/// All text functions.
 pub(super) const TOKENS: [Tokens; 3] = [Tokens::Tokenize, Tokens::Ngrams, Tokens::RemoveStopWords];
 
-/// One of them.
+/// A text function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Tokens {
     /// `tokenize(text)`, `tokenize(text, pattern)`.
@@ -56,11 +57,11 @@ impl ScalarUDFImpl for Tokens {
             (Tokens::Ngrams, [list, n]) if is_list(list) && n.is_integer() => Ok(words()),
             (Tokens::RemoveStopWords, [list, name]) if is_list(list) && is_text(name) => Ok(words()),
             (Tokens::Tokenize, _) => {
-                plan_err!("tokenize takes a text, and a pattern if words are others: tokenize(text, '\\w+')")
+                plan_err!("tokenize expects a string and an optional token pattern, as in tokenize(text, '\\w+')")
             }
-            (Tokens::Ngrams, _) => plan_err!("ngrams takes a list of words and a whole number: ngrams(tokenize(text), 2)"),
+            (Tokens::Ngrams, _) => plan_err!("ngrams expects a list of words and an integer, as in ngrams(tokenize(text), 2)"),
             (Tokens::RemoveStopWords, _) => {
-                plan_err!("remove_stop_words takes a list of words and a language: remove_stop_words(tokenize(text), 'english')")
+                plan_err!("remove_stop_words expects a list of words and a language, as in remove_stop_words(tokenize(text), 'english')")
             }
         }
     }
@@ -78,7 +79,7 @@ impl ScalarUDFImpl for Tokens {
     }
 }
 
-/// Lists that grow by words.
+/// Builds a column of word lists.
 type Lists = ListBuilder<StringBuilder>;
 
 fn tokenize(args: &[ArrayRef]) -> Result<ArrayRef> {
@@ -105,7 +106,8 @@ fn tokenize(args: &[ArrayRef]) -> Result<ArrayRef> {
     Ok(Arc::new(out.finish()))
 }
 
-/// Gives each list with the second argument of its row; null where one of them is.
+/// Calls `each` to build the output list of every row. A row is null if its list is null or `is_valid` returns false
+/// for it.
 fn lists(
     list: &ArrayRef,
     is_there: impl Fn(usize) -> bool,
@@ -132,7 +134,7 @@ fn ngrams(args: &[ArrayRef]) -> Result<ArrayRef> {
         |row, words, out| {
             let n = lengths.value(row);
             if !(1..=i64::from(LONGEST)).contains(&n) {
-                return exec_err!("ngrams of {n} words: 1 to {LONGEST} are possible");
+                return exec_err!("the n-gram length must be between 1 and {LONGEST}, got {n}");
             }
             let words: Vec<&str> = words.iter().flatten().collect();
             words.windows(n as usize).for_each(|run| out.values().append_value(run.join(" ")));
@@ -150,7 +152,7 @@ fn remove_stop_words(args: &[ArrayRef]) -> Result<ArrayRef> {
         |row| languages.is_valid(row),
         |row, words, out| {
             let name = languages.value(row);
-            let Some(stop) = language(name) else { return exec_err!("there is no list of stop words for `{name}`") };
+            let Some(stop) = language(name) else { return exec_err!("no stop word list for language `{name}`") };
             let stop = normalized.entry(name).or_insert_with(|| stop.iter().copied().map(to_nfc).collect());
             let kept = words.iter().flatten().filter(|word| !stop.contains(&*to_nfc(&word.to_lowercase())));
             kept.for_each(|word| out.values().append_value(word));

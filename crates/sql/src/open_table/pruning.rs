@@ -1,6 +1,8 @@
-//! Files that are never opened, since a query excludes them by their partition values. The conditions stay in the query, and the
-//! engine that runs it judges them here, too. Columns and types of a folder are then those of the other files: where these leave a
-//! doubt, all are opened. Files of a Delta table are also skipped by the statistics in its log, and the log alone decides its schema.
+//! Partition pruning: skips the files that a query excludes by their partition values, so that they are never opened.
+//!
+//! The predicates stay in the query. DataFusion also evaluates them here, over a table of the partition values. The
+//! schema is then inferred from the remaining files; if those leave any doubt about it, all files are opened. Files of
+//! a Delta table are also skipped by the statistics in its log, and the log alone determines its schema.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +28,7 @@ use crate::stores::Stores;
 use crate::table::{OpenTable, Partitions, planning_schema};
 use crate::types::{self, ColumnSpec};
 
-/// All that reads some tables.
+/// The query whose predicates are used for pruning, with its views and parameters.
 pub struct Question<'q> {
     /// The text of the query.
     pub sql: &'q str,
@@ -36,20 +38,20 @@ pub struct Question<'q> {
     pub params: &'q BTreeMap<String, Param>,
     /// The value of `now()`, in nanoseconds since 1970.
     pub now_ns: i64,
-    /// Tables that something else reads, too.
+    /// Tables that are also read outside this query, and so must not be pruned.
     pub whole: Vec<String>,
 }
 
-/// Tables by their names.
+/// Open tables with their names.
 type Opened = Vec<(String, OpenTable)>;
 
-/// Opens tables as far as a question needs their files.
+/// Opens tables with only the files that a query may need.
 pub fn open_for<'a>(
     stores: &'a Stores,
     tables: &'a [&'a Table],
     question: &'a Question<'a>,
 ) -> BoxFuture<'a, Result<Opened, DataError>> {
-    // Boxed: planning twice over would else lie within the future of every caller.
+    // The future is boxed because it is large, and would otherwise be embedded in the future of every caller.
     Box::pin(async move {
         let (mut open, mut pruned) = (Opened::new(), Vec::new());
         for table in tables {
@@ -60,13 +62,14 @@ pub fn open_for<'a>(
             }
             open.push((table.name.clone(), some));
         }
+        // If the query does not plan cleanly with the schemas of the remaining files, open the pruned tables in full.
         let is_enough = pruned.is_empty() || question.fits(stores, &open).await;
         for (at, left_out) in pruned {
             let (name, table) = &mut open[at];
             if is_enough {
                 let all = left_out + table.files.len();
-                let told = format!("{left_out} of {all} files are not opened, since the query excludes their partitions");
-                table.warnings.push(format!("tables.{name}: {told}; they have no say in the types of columns"));
+                let told = format!("{left_out} of {all} files were skipped by partition pruning");
+                table.warnings.push(format!("tables.{name}: {told}; column types are inferred from the other files only"));
             } else {
                 *table = super::open(stores, tables[at]).await?;
             }
@@ -76,7 +79,8 @@ pub fn open_for<'a>(
 }
 
 impl Question<'_> {
-    /// Whether it is planned over these columns without a word: a division of whole numbers may be none over all files.
+    /// Returns whether the query plans over these schemas without errors or warnings. A warning, such as one about
+    /// integer division, might not apply to the types of all files.
     async fn fits(&self, stores: &Stores, open: &[(String, OpenTable)]) -> bool {
         let mut shapes = Vec::new();
         for (name, table) in open {
@@ -88,8 +92,10 @@ impl Question<'_> {
     }
 }
 
-/// Whether some files of a table say what its columns are: nothing is odd in them, each column has a value, none is one of the
-/// paths', and those of a model's training are there as they were.
+/// Returns whether a subset of a table's files is enough to determine its schema.
+///
+/// That requires that there are no warnings, no column is entirely null, no column is also a partition column, and
+/// every column from the model's training is present with the same type.
 pub(super) fn stands_alone(open: &OpenTable, table: &Table, in_paths: &[ColumnSpec]) -> bool {
     let has = |name: &str, kind: &str| open.columns.iter().chain(in_paths).any(|own| own.name == name && own.kind == kind);
     open.warnings.is_empty()
@@ -98,7 +104,7 @@ pub(super) fn stands_alone(open: &OpenTable, table: &Table, in_paths: &[ColumnSp
         && table.types.iter().all(|(name, kind)| has(name, kind))
 }
 
-/// The files of these numbers.
+/// Returns the files whose indexes are in `selected`.
 pub(super) fn only<T>(files: Vec<T>, passed: &BTreeSet<u64>) -> Vec<T> {
     files.into_iter().zip(0_u64..).filter(|(_, at)| passed.contains(at)).map(|(file, _)| file).collect()
 }
@@ -112,23 +118,25 @@ fn preserves_order(from: &DataType, to: &DataType) -> bool {
     (from.is_numeric() && to.is_numeric()) || (is_utc_time(from) && is_utc_time(to))
 }
 
-/// The conditions under which a question reads a table.
+/// Selects the files of one table by the predicates of a query.
 pub(super) struct Sieve<'q> {
     name: &'q str,
     question: &'q Question<'q>,
 }
 
 impl<'q> Sieve<'q> {
+    /// Returns a pruner, or `None` if the table must be read in full.
     fn of(table: &'q Table, question: &'q Question<'q>) -> Option<Self> {
         (table.rules.finds_out() && !question.whole.contains(&table.name)).then_some(Self { name: &table.name, question })
     }
 
-    /// Numbers of the files that some mention of the table may need, one at least; `None` where all are.
+    /// Returns the indexes of the files that any reference to the table may need, and at least one. Returns `None` if
+    /// all files are needed.
     pub(super) async fn passed(&self, stores: &Stores, partitions: &Partitions) -> Option<BTreeSet<u64>> {
         self.passed_with(stores, partitions, None).await
     }
 
-    /// As [`Sieve::passed`], also using the statistics of a Delta table's log.
+    /// Like [`FilePruner::needed_files`], but also uses the statistics of a Delta table's log.
     pub(super) async fn passed_with(
         &self,
         stores: &Stores,
@@ -143,10 +151,12 @@ impl<'q> Sieve<'q> {
         let mentions = mentions::of(self.name, &columns, statistics.is_some(), self.question.views, self.question.sql)?;
         let files = self.files(partitions).map(|files| [files]);
         let mut passed = BTreeSet::new();
+        // A reference needs the files that satisfy all of its predicates. The table needs the union over its
+        // references.
         for Mention { probes } in mentions {
             let mut own: BTreeSet<u64> = (0..count as u64).collect();
             for probe in probes {
-                // A condition that needs another column, or fails, excludes nothing.
+                // A predicate that needs another column, or that fails, excludes nothing.
                 let mut found = match &files {
                     Some(files) => self.ask(stores, files, &probe).await,
                     None => None,
@@ -166,7 +176,7 @@ impl<'q> Sieve<'q> {
         (passed.len() < count).then_some(passed)
     }
 
-    /// A table with a row for each file: its partition values and its number.
+    /// Returns a table with one row per file: its partition values and its index.
     fn files(&self, partitions: &Partitions) -> Option<TableShape> {
         let (mut fields, mut columns) = (partitions.fields(), partitions.batch().ok()?.columns().to_vec());
         let numbers: ArrayRef = Arc::new(UInt64Array::from_iter_values(0..partitions.values.len() as u64));
@@ -178,6 +188,8 @@ impl<'q> Sieve<'q> {
         Some(TableShape { name: self.name.to_owned(), schema, provider: Some(provider) })
     }
 
+    /// Runs a probe query over the partition table, and returns the indexes of the matching files, or `None` if it
+    /// fails.
     async fn ask(&self, stores: &Stores, files: &[TableShape], probe: &str) -> Option<BTreeSet<u64>> {
         let session = create_session(stores, self.question.now_ns);
         let query =

@@ -1,8 +1,9 @@
-//! Detects SQL that would take the parser exponential time.
+//! Detects SQL that would make the parser backtrack for exponential time.
 //!
-//! sqlparser 0.62 first reads a keyword such as `CAST`, `NOT` or `INTERVAL` as the start of its own syntax. If that fails, it
-//! reads the same tokens again as a function call or a name. A syntax error inside n such keywords is therefore met 2ⁿ times
-//! (unreported). The text is parsed once in advance, by a dialect that counts the expressions it starts and gives up at a budget.
+//! sqlparser 0.62 first reads a keyword such as `CAST`, `NOT` or `INTERVAL` as the start of its own syntax. If that
+//! fails, it reads the same tokens again as a function call or a name. A syntax error inside n such keywords is
+//! therefore reached 2ⁿ times (not reported upstream). To detect this, the SQL is parsed once in advance with a dialect
+//! that counts the expressions it starts and stops when a budget is exhausted.
 
 use std::any::TypeId;
 use std::cell::Cell;
@@ -23,7 +24,7 @@ const BUDGET_PER_TOKEN: usize = 10;
 pub(super) fn is_excessive(tokens: &[Token]) -> bool {
     let dialect = CountingDialect { remaining: Cell::new(BASE_BUDGET + BUDGET_PER_TOKEN * tokens.len()) };
     let parser = || Parser::new(&dialect).with_recursion_limit(MAX_SQL_DEPTH).with_tokens(tokens.to_vec());
-    // Syntax errors are reported when the text is parsed for its meaning.
+    // Syntax errors are ignored here; the real parse reports them.
     if parser().parse_statements().is_err() {
         drop(parser().parse_expr());
     }

@@ -117,7 +117,8 @@ fn shifts_time(from: &DataType, to: &DataType) -> bool {
 fn unwrap_timestamp_casts(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|expr| {
         let unwrapped = match &expr {
-            // DataFusion decorrelates an aggregate only by a column or its bare cast. The other side is no literal then.
+            // DataFusion decorrelates an aggregate only on a column or a bare cast of one. Exposing the cast is safe
+            // here, because the other side is not a literal.
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) if left.contains_outer() || right.contains_outer() => {
                 let reveal = |side: &Expr, other: &Expr| kept_cast(side).filter(|_| other.contains_outer()).cloned();
                 let on_the_left = reveal(left, right).map(|cast| cast.eq(right.as_ref().clone()));

@@ -47,7 +47,7 @@ impl OptimizerRule for WithTrueDependencies {
 #[derive(Debug)]
 pub(crate) struct TrueDependencyPlanner;
 
-/// The alias of a table that is being handed to DataFusion's planner, which offers it to this planner once more.
+/// A marker alias for a table that is being delegated to DataFusion's planner, which calls this planner for it again.
 const DELEGATED: &str = "\0delegated";
 
 impl RelationPlanner for TrueDependencyPlanner {

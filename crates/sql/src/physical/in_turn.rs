@@ -1,5 +1,7 @@
-//! Where there is one partition to run in, the branches of a union are read one after the other. The engine would run each by itself and bring them together
-//! again: on workers that is an exchange, and windows above it would have to sort.
+//! Sequential unions: with a single target partition, reads the branches of a union one after another.
+//!
+//! DataFusion would run each branch as its own partition and then coalesce them. On a cluster that is a shuffle, and
+//! windows above the union would have to sort.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,7 +22,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// Runs before exchanges and sorts are planned. Plans with joins stay as they are: the sides of these are chosen by the sizes that unions tell.
+/// Replaces each `UnionExec` with a [`UnionInTurnExec`]. Runs before shuffles and sorts are inserted.
+///
+/// Plans with joins are left unchanged, because join sides are chosen from the statistics that `UnionExec` provides.
 #[derive(Debug)]
 pub(super) struct UnionsInTurn;
 
@@ -46,7 +50,7 @@ impl PhysicalOptimizerRule for UnionsInTurn {
     }
 }
 
-/// The rows of a union in one partition. It claims nothing of them.
+/// A union that concatenates its branches into one partition. It reports no ordering or equivalence properties.
 #[derive(Debug)]
 pub struct UnionInTurnExec {
     union: Plan,
@@ -54,7 +58,7 @@ pub struct UnionInTurnExec {
 }
 
 impl UnionInTurnExec {
-    /// Of two branches or more; an error where their columns differ.
+    /// Creates a union of two or more branches. Fails if their schemas differ.
     pub fn try_new(branches: Vec<Plan>) -> Result<Self> {
         UnionExec::try_new(branches).map(Self::of)
     }

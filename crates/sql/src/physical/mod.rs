@@ -1,4 +1,4 @@
-//! Plans as they run: the optimizer's rules that one process and many share, and the needs that operators do not state.
+//! Physical optimizer rules and custom operators, shared by single-process and distributed execution.
 
 mod in_turn;
 mod needs;
@@ -33,23 +33,23 @@ pub use settings::QuerySettings;
 use shielded::shielded;
 pub use whole::WholeExec;
 
-/// Name of the rule that decides whether a join's side is given to all tasks or both are cut alike.
+/// The name of the DataFusion rule that chooses between a broadcast join and a partitioned join.
 pub const MODES: &str = "join_selection";
 
-/// Name of the rule that plans exchanges and sorts.
+/// The name of the DataFusion rule that inserts shuffles and sorts.
 pub const PLANS_EXCHANGES: &str = "EnsureRequirements";
 
-/// Bytes that a value without a width of its own is taken to have, as the scheduler takes it.
+/// The assumed size of a variable-width value in bytes. It matches the Ballista scheduler's estimate.
 const TEXT_BYTES: usize = 32;
 
-/// A hint for scans, which does not reach them.
+/// The name of the sort pushdown rule. It is removed because its hint does not reach the scans.
 const HINTS_SCANS: &str = "PushdownSort";
 
-/// Rules in the order in which they are applied.
+/// Physical optimizer rules, in the order in which they are applied.
 pub type Rules = Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>>;
 
-/// The optimizer's rules for a query in one process: without what gives wrong rows, and with the needs that operators do not
-/// state.
+/// Returns the physical optimizer rules for single-process execution: DataFusion's rules with guards against known
+/// bugs, plus the input requirements that operators do not declare.
 pub fn rules() -> Rules {
     let mut rules: Rules = PhysicalOptimizer::new().rules.into_iter().map(shielded).map(beyond_joins).collect();
     rules.retain(|rule| rule.name() != HINTS_SCANS);
@@ -58,22 +58,23 @@ pub fn rules() -> Rules {
     rules.into_iter().map(|rule| Arc::new(DeadlineRule(rule)) as _).collect()
 }
 
-/// Where joins have their mode, and there is no order of rows yet.
+/// Returns the position in `rules` just after join selection, where join modes are fixed but no sorts have been
+/// inserted yet.
 pub fn after_modes(rules: &Rules) -> usize {
     rules.iter().position(|rule| rule.name() == MODES).map_or(0, |at| at + 1)
 }
 
-/// Bytes of a row, about.
+/// Returns the estimated size of one output row of `node` in bytes.
 pub fn row_bytes(node: &dyn ExecutionPlan) -> usize {
     width(&node.schema())
 }
 
-/// The same of any columns.
+/// Returns the estimated size of one row with this schema in bytes.
 pub fn width(columns: &Schema) -> usize {
     bundle_schema::flat_fields(columns).map(|field| field.data_type().primitive_width().unwrap_or(TEXT_BYTES)).sum()
 }
 
-/// Bytes of all rows that a node gives, as far as statistics tell; where they do not, those of the tables below it.
+/// Returns the estimated total output size of `node` in bytes. Without statistics, sums the estimates of its children.
 pub fn built_bytes(node: &dyn ExecutionPlan) -> Result<usize> {
     let known = StatisticsContext::new().compute(node, &StatisticsArgs::new())?;
     if let Some(bytes) = known.total_byte_size.get_value() {
@@ -90,7 +91,7 @@ pub fn built_bytes(node: &dyn ExecutionPlan) -> Result<usize> {
 mod tests {
     use super::*;
 
-    /// Under another name a rule that gives wrong rows would not be held back.
+    /// Rules are wrapped by name, so an upstream rename would silently disable a guard.
     #[test]
     fn rules_that_are_held_back_are_there() {
         for name in [shielded::PUSHES_PROJECTIONS, shielded::PUSHES_FILTERS, PLANS_EXCHANGES] {

@@ -1,12 +1,14 @@
-//! What operators need of their input when tasks on several workers run them, and do not say, since in one process they
-//! need it not. Every other need, such as rows with equal keys in one partition, the operators state themselves.
+//! Distribution and ordering requirements that DataFusion operators do not declare.
 //!
-//! | operator | what it needs | where |
+//! These requirements matter only when an operator runs as tasks on several workers. Operators declare all others
+//! themselves, such as hash partitioning on keys.
+//!
+//! | Operator | Requirement | Enforced by |
 //! |---|---|---|
-//! | a join without equal keys that gives rows of its left side for the lack of a partner, or once for many | all rows of the right side in one task: each task sees only its own partners | here |
-//! | LIMIT and OFFSET | rows in their order, not just in one partition | here |
-//! | a hash join of that kind, also one that knows of nulls | both sides cut alike, or one task | `joins`, the scheduler |
-//! | a subquery that is a value | one row | `sql::rules` |
+//! | nested loop join that emits unmatched left rows, or a left row once for many matches | the entire right side in one task, because a task sees only its own matches | this module |
+//! | LIMIT and OFFSET | ordered input, not just a single partition | this module |
+//! | hash join of those types, including a null-aware join | both sides partitioned alike, or a single task | the query crate's join rules and the scheduler |
+//! | scalar subquery | a single row | `sql::rules` |
 
 use std::sync::Arc;
 
@@ -24,7 +26,7 @@ use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, Execution
 use super::whole::WholeExec;
 use super::{QuerySettings, built_bytes};
 
-/// States these needs; it runs before exchanges and sorts are planned.
+/// Makes these requirements explicit in the plan. Runs before shuffles and sorts are inserted.
 #[derive(Debug)]
 pub(super) struct StateNeeds;
 
@@ -52,8 +54,11 @@ impl PhysicalOptimizerRule for StateNeeds {
     }
 }
 
-/// Every task has the left side whole and a part of the right one. Where rows of the left depend on all of the right, the
-/// sides change places if the right one is small, and else one task does it.
+/// Makes a nested loop join safe to distribute.
+///
+/// Each task has the entire left side and a part of the right side. If the output for a left row depends on the entire
+/// right side, the sides are swapped when the right one fits in `limit` bytes. Otherwise the join runs as a single
+/// task.
 fn partners(node: Arc<dyn ExecutionPlan>, limit: usize) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let Some(join) = node.downcast_ref::<NestedLoopJoinExec>() else { return Ok(Transformed::no(node)) };
     let right_decides = matches!(
@@ -70,7 +75,7 @@ fn partners(node: Arc<dyn ExecutionPlan>, limit: usize) -> Result<Transformed<Ar
     Ok(Transformed::yes(over(node, inputs)?))
 }
 
-/// The order of a limit's rows, stated.
+/// Declares the input ordering that a `GlobalLimitExec` depends on.
 fn ordered(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let [input] = node.children()[..] else { return Ok(Transformed::no(node)) };
     let Some(input) = stated(input)? else { return Ok(Transformed::no(node)) };
@@ -79,13 +84,17 @@ fn ordered(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn Execution
     Ok(Transformed::yes(if endless { Arc::new(WholeExec::closed(limit)) } else { limit }))
 }
 
-/// Rows whose order is asked for where it is made, which may be below a projection that leaves its columns out. Nothing for
-/// rows without one, or that say so already: the scheduler plans every stage once more.
+/// Wraps the operator that produces the ordering of `input` in a [`WholeExec`] that requires it. That operator may be
+/// below a projection that drops the sort columns.
+///
+/// Returns `None` if the input is unordered or already wrapped. The latter happens because the scheduler optimizes
+/// every stage again.
 fn stated(input: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     if input.is::<WholeExec>() {
         return Ok(None);
     }
-    // A sort by what is constant in every part of its input has no order of its own, and makes one.
+    // A sort on a column that is constant within each input partition reports no ordering, but is still needed. Use its
+    // sort expressions directly.
     if let Some(sort) = input.downcast_ref::<SortExec>() {
         return Ok(Some(whole(input, Some(sort.expr().clone()))));
     }

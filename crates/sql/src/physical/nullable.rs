@@ -1,12 +1,14 @@
-//! Of the rows of some operators DataFusion 55 claims what does not hold, and leaves out or shortens a sort for it. Such claims end
-//! right above the operator, and no sort is pushed into it.
+//! Resets ordering and equivalence properties that DataFusion 55 derives incorrectly.
 //!
-//! | operator | what goes wrong | what is known above it |
+//! DataFusion drops or shortens sorts based on these properties. A [`BeyondExec`] directly above each affected operator
+//! discards the wrong properties and blocks sort pushdown.
+//!
+//! | Operator | Problem | Properties retained |
 //! |---|---|---|
-//! | outer join | a constant of one side stays one, though rows without a partner have nulls | order, equal columns |
-//! | grouping sets | the same, though sets without the column have nulls | nothing |
-//! | union | what is constant in each branch is not sorted by; the order of sorted branches is not found again | nothing |
-//! | aggregate over a window | counts and extremes are said to rise or fall, whatever the frame, partitions and nulls | what was known below |
+//! | outer join | a constant column of one side is still considered constant, although unmatched rows have nulls | ordering, equal columns |
+//! | grouping sets | the same, although sets without the column have nulls | none |
+//! | union | a column that is constant in each branch is dropped from sorts; the ordering of sorted branches is not derived again | none |
+//! | window aggregate | counts, minimums and maximums are considered monotonic regardless of frame, partitions and nulls | those of the input |
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,7 +34,7 @@ use crate::unary;
 
 type Rule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
-/// The rule that plans sorts, told of these operators what holds behind them. Others stay as they are.
+/// Wraps the rule that inserts sorts, so that it sees corrected properties. Other rules are returned unchanged.
 pub(super) fn beyond_joins(rule: Rule) -> Rule {
     if rule.name() == PLANS_EXCHANGES { Arc::new(BeyondJoins(rule)) } else { rule }
 }
@@ -43,7 +45,7 @@ struct BeyondJoins(Rule);
 impl PhysicalOptimizerRule for BeyondJoins {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let marked = plan.transform_up(|node| {
-            // A stage is planned once more, and its operators are marked already.
+            // When a stage is optimized again its operators are already wrapped, so remove the duplicate wrapper.
             let node = match node.downcast_ref::<BeyondExec>() {
                 Some(marked) if marked.input.is::<BeyondExec>() => Arc::clone(&marked.input),
                 _ => node,
@@ -83,7 +85,7 @@ fn aggregates_frames(node: &dyn ExecutionPlan) -> bool {
     calls.is_some_and(|calls| calls.iter().any(|call| !call.as_any().is::<StandardWindowExpr>()))
 }
 
-/// What holds of the rows of a window operator.
+/// Returns the corrected plan properties of a window operator.
 pub(super) fn beyond_window(window: &Arc<dyn ExecutionPlan>) -> Result<Arc<PlanProperties>> {
     Ok(if aggregates_frames(window.as_ref()) { knowing(window, known_below(window)?) } else { Arc::clone(window.properties()) })
 }
@@ -96,7 +98,7 @@ fn known_below(window: &Arc<dyn ExecutionPlan>) -> Result<EquivalenceProperties>
 fn without_constants(input: &Arc<dyn ExecutionPlan>) -> Result<EquivalenceProperties> {
     let mut known = EquivalenceProperties::new_with_orderings(input.schema(), input.output_ordering().cloned());
     for class in input.equivalence_properties().eq_group().iter() {
-        // Columns of one side are null together.
+        // Equal columns of one side become null together, so they remain equal.
         let columns: Vec<_> = class.iter().filter(|expr| expr.is::<Column>()).collect();
         for pair in columns.windows(2) {
             known.add_equal_conditions(Arc::clone(pair[0]), Arc::clone(pair[1]))?;
@@ -110,7 +112,9 @@ fn knowing(node: &Arc<dyn ExecutionPlan>, known: EquivalenceProperties) -> Arc<P
     Arc::new(PlanProperties::new(known, now.partitioning.clone(), now.emission_type, now.boundedness))
 }
 
-/// Stands above an operator that claims too much of its rows. It stays, and travels: a sort that runs looks at claims, too.
+/// A pass-through operator that discards the incorrect ordering and equivalence properties of its input.
+///
+/// It stays in the plan and is serialized to workers, because a sort also reads these properties during execution.
 #[derive(Debug)]
 pub struct BeyondExec {
     input: Arc<dyn ExecutionPlan>,
@@ -118,7 +122,7 @@ pub struct BeyondExec {
 }
 
 impl BeyondExec {
-    /// Above `input`: an outer join, grouping sets, a union or a window.
+    /// Wraps `input`, which is an outer join, an aggregate with grouping sets, a union or a window.
     pub fn new(input: Arc<dyn ExecutionPlan>) -> Result<Self> {
         let known = if mixes_rows(input.as_ref()) {
             EquivalenceProperties::new(input.schema())
@@ -149,7 +153,7 @@ impl ExecutionPlan for BeyondExec {
     }
 
     fn maintains_input_order(&self) -> Vec<bool> {
-        // Else a sort would be pushed below it, where the claims are.
+        // Otherwise a sort would be pushed below this node, where the properties are wrong.
         vec![false]
     }
 
@@ -157,7 +161,8 @@ impl ExecutionPlan for BeyondExec {
         vec![ChildStats::At(partition)]
     }
 
-    /// Sizes, which joins are chosen by. Of exact bounds a filter would make constants again.
+    /// Passes on the statistics that join selection needs, but marked inexact: from exact bounds, a filter would infer
+    /// constants again.
     fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
         Ok(Arc::new(Statistics::clone(&inputs[0]).to_inexact()))
     }

@@ -1,5 +1,6 @@
-//! A plan's nodes changed for quicker ones that give the same rows in the same order. Put in when a task starts, never
-//! sent anywhere.
+//! Operator substitution: replaces plan nodes with faster ones that return the same rows in the same order.
+//!
+//! The substitution happens when a task starts, so the replacement operators are never serialized.
 
 use std::sync::Arc;
 
@@ -14,10 +15,10 @@ use super::shifted::shifted;
 use super::sliding::{narrowed, slid};
 use super::viewed::viewed;
 
-/// Rows that a batch behind a cross join has, at least.
+/// The minimum number of rows per batch after a cross join.
 const BATCH_ROWS: usize = 8192;
 
-/// The plan with quicker nodes where there are any.
+/// Returns `plan` with faster operators substituted where possible.
 pub fn quick(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let quicker = plan.transform_up(|node| {
         let quicker = match slid(&node).or_else(|| filled(&node)) {
@@ -26,7 +27,7 @@ pub fn quick(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         };
         Ok(quicker.map_or_else(|| Transformed::no(node), Transformed::yes))
     })?;
-    // Afterwards: filters find their windows through projections as they were planned.
+    // This is a second pass, because the first matches filters to windows through the original `ProjectionExec` nodes.
     let quicker = quicker.data.transform_up(|node| {
         let quicker = viewed(&node)?.or_else(|| shifted(&node));
         Ok(quicker.map_or_else(|| Transformed::no(node), Transformed::yes))
@@ -34,8 +35,10 @@ pub fn quick(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     Ok(quicker.data)
 }
 
-/// A cross join gives a batch for every row of one side and batch of the other. Of ten thousand batches of a few rows a
-/// sort makes ten thousand runs to merge.
+/// Coalesces the output of a cross join.
+///
+/// A cross join emits one batch per row of one side and batch of the other. From 10,000 tiny batches, a sort would
+/// create 10,000 runs to merge.
 fn filled(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
     #[expect(deprecated, reason = "see above")]
     node.is::<CrossJoinExec>().then(|| Arc::new(CoalesceBatchesExec::new(Arc::clone(node), BATCH_ROWS)) as _)
@@ -52,7 +55,7 @@ mod tests {
 
     use super::*;
 
-    /// A statement over a cross join with a window took minutes for 28,000 rows.
+    /// Regression test: a window over a cross join took minutes for 28,000 rows.
     #[tokio::test]
     async fn cross_joins_give_full_batches() {
         let session = SessionContext::new();

@@ -1,34 +1,35 @@
-//! Settings of a query that several processes compute.
+//! Sheaf's settings for distributed queries, as a DataFusion configuration extension.
 
 use std::any::Any;
 
 use datafusion::common::config::{ConfigEntry, ConfigExtension, ExtensionOptions};
 use datafusion::common::{DataFusionError, Result};
 
-/// Name of the setting for copies.
+/// The name of the setting for shuffle replication.
 const COPIES: &str = "copies";
-/// Name of the setting for hash joins.
+/// The name of the setting for the build side of hash joins.
 const BUILD_BYTES: &str = "build_bytes";
 /// The name of the setting for shuffle blocks.
 const BLOCK_BYTES: &str = "block_bytes";
 /// The name of the setting for exclusive tasks.
 const EXCLUSIVE: &str = "exclusive";
 
-/// Settings of ours that travel with every task of a query.
+/// Settings that are sent with every task of a query.
 #[derive(Debug, Clone, Default)]
 pub struct QuerySettings {
-    /// Folder for copies of exchanged rows: with them a lost worker costs only the tasks it was running; empty: there are
-    /// none.
+    /// The directory for replicas of shuffle data, or empty to disable replication. With replicas, losing a worker
+    /// loses only its running tasks.
     pub copies: String,
-    /// Largest part of a join's built side that is kept in memory, bytes; 0: joins sort.
+    /// The maximum size in bytes of a hash join's build side partition in memory. 0 selects sort-merge joins.
     pub build_bytes: usize,
     /// The size in bytes above which a shuffle block of another machine is streamed instead of buffered. 0 means no limit.
     pub block_bytes: usize,
-    /// Whether each task takes all the query memory of its worker, and therefore runs alone.
+    /// Whether each task reserves all the query memory of its worker, and therefore runs alone.
     pub exclusive: bool,
 }
 
-/// By hand: what the usual macro writes loses the prefix of its keys on the way to executors.
+/// Implemented manually, because DataFusion's `extensions_options!` macro loses the key prefix when the settings are
+/// sent to executors.
 impl ExtensionOptions for QuerySettings {
     fn as_any(&self) -> &dyn Any {
         self
@@ -49,7 +50,7 @@ impl ExtensionOptions for QuerySettings {
             BUILD_BYTES => self.build_bytes = value.parse().map_err(|_| invalid())?,
             BLOCK_BYTES => self.block_bytes = value.parse().map_err(|_| invalid())?,
             EXCLUSIVE => self.exclusive = value.parse().map_err(|_| invalid())?,
-            other => return Err(DataFusionError::Configuration(format!("`{other}` is no setting of a query"))),
+            other => return Err(DataFusionError::Configuration(format!("unknown query setting `{other}`"))),
         }
         Ok(())
     }
@@ -60,8 +61,8 @@ impl ExtensionOptions for QuerySettings {
             ConfigEntry { key, value: Some(value), description }
         };
         vec![
-            entry(COPIES, self.copies.clone(), "folder for copies of exchanged rows"),
-            entry(BUILD_BYTES, self.build_bytes.to_string(), "largest part of a join's built side in memory"),
+            entry(COPIES, self.copies.clone(), "directory for replicas of shuffle data"),
+            entry(BUILD_BYTES, self.build_bytes.to_string(), "largest build side partition of a join that is held in memory"),
             entry(BLOCK_BYTES, self.block_bytes.to_string(), "largest remote shuffle block that is buffered"),
             entry(EXCLUSIVE, self.exclusive.to_string(), "whether a task takes all query memory of its worker"),
         ]

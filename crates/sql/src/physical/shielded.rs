@@ -1,9 +1,11 @@
-//! Keeps rules of DataFusion 55 away from what they get wrong.
+//! Guards against bugs in DataFusion 55's projection and filter pushdown.
 //!
-//! | rule | what it does not see | why |
+//! The affected operators are hidden from the rule while it runs.
+//!
+//! | Rule | Hidden operators | Reason |
 //! |---|---|---|
-//! | pushes projections down | sort-merge joins with a condition | it narrows both sides and leaves the condition the old column numbers: wrong rows or none (apache/datafusion#24414, mended in 56) |
-//! | pushes filters down | operators over rows with two columns of one name, as a join of a table with itself has them | it finds columns by name, and compares one with itself |
+//! | projection pushdown | sort-merge joins with a filter | it narrows both sides but leaves the old column indices in the filter, which gives wrong or missing rows (apache/datafusion#24414, fixed in 56) |
+//! | filter pushdown | operators whose input has duplicate column names, as after a self-join | it resolves columns by name, and compares a column with itself |
 
 use std::collections::HashSet;
 use std::fmt;
@@ -21,21 +23,21 @@ use datafusion::physical_plan::{
     ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
 };
 
-/// Name of the rule that pushes projections down.
+/// The name of the projection pushdown rule.
 pub(super) const PUSHES_PROJECTIONS: &str = "ProjectionPushdown";
-/// How the names of those begin that push filters down.
+/// The common name prefix of the filter pushdown rules.
 pub(super) const PUSHES_FILTERS: &str = "FilterPushdown";
 
 type Rule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
-/// A rule that does not see some operators for what they are.
+/// Runs `rule` with the operators that match `hides` wrapped in [`HiddenExec`].
 #[derive(Debug)]
 struct Shielded {
     rule: Rule,
     hides: fn(&dyn ExecutionPlan) -> bool,
 }
 
-/// The rule as it may run.
+/// Wraps a pushdown rule in its guard. Other rules are returned unchanged.
 pub(super) fn shielded(rule: Rule) -> Rule {
     let hides = match rule.name() {
         PUSHES_PROJECTIONS => is_conditional,
@@ -90,7 +92,8 @@ impl PhysicalOptimizerRule for Shielded {
     }
 }
 
-/// A node that no rule knows, with the children of the one in it. It lives while one rule runs.
+/// An opaque wrapper that optimizer rules do not recognize, but whose children they still visit. It exists only while
+/// one rule runs.
 #[derive(Debug)]
 struct HiddenExec {
     node: Arc<dyn ExecutionPlan>,

@@ -1,5 +1,7 @@
-//! Times are moved by days and nanoseconds, counted in finer units and said to be in UTC as whole numbers. The engine takes every value through the calendar,
-//! which costs more than reading it from a file.
+//! Fast timestamp arithmetic in projections.
+//!
+//! Adding a fixed-length interval, casting to a finer unit and casting to UTC are done with integer arithmetic.
+//! DataFusion converts every value to a calendar date, which costs more than reading it from a file.
 
 use std::fmt;
 use std::sync::Arc;
@@ -25,10 +27,11 @@ use crate::unary;
 
 const DAY_NS: i64 = 86_400_000_000_000;
 
-/// Seconds since 1970, either way, up to which a time is one of the calendar in any case: some 30,000 years.
+/// The distance from the Unix epoch, in seconds, within which a timestamp is always a valid calendar date (about 30,000
+/// years).
 const CALENDAR_SECONDS: i64 = 1_000_000_000_000;
 
-/// The same projection, if one of its columns is such a time.
+/// Returns a faster replacement for `node` if it is a projection with such a timestamp expression.
 pub(super) fn shifted(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
     let projection = node.downcast_ref::<ProjectionExec>()?;
     let (input, planned) = (Arc::clone(projection.input()), Arc::clone(node));
@@ -37,12 +40,12 @@ pub(super) fn shifted(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn Execution
     shifts.then(|| Arc::new(ShiftedExec { input, planned, exprs }) as Arc<dyn ExecutionPlan>)
 }
 
-/// An expression that is `time` · `factor` + `length`.
+/// A timestamp expression of the form `time * factor + offset`.
 struct Shift<'e> {
     time: &'e Arc<dyn PhysicalExpr>,
     factor: i64,
     length: i64,
-    /// The unit of what it gives, and its zone.
+    /// The unit and time zone of the result.
     kind: (TimeUnit, Option<Arc<str>>),
 }
 
@@ -60,7 +63,8 @@ impl<'e> Shift<'e> {
         Self::of_sum(expr, schema).or_else(|| Self::of_cast(expr, schema))
     }
 
-    /// Months, and days in a zone, have no fixed length.
+    /// Matches `timestamp + interval`, unless the interval has months or the timestamp has a time zone: their lengths
+    /// vary.
     fn of_sum(expr: &'e Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<Self> {
         let sum = expr.downcast_ref::<BinaryExpr>().filter(|sum| *sum.op() == Operator::Plus)?;
         let ScalarValue::IntervalMonthDayNano(Some(by)) = sum.right().downcast_ref::<Literal>()?.value() else { return None };
@@ -88,7 +92,8 @@ impl<'e> Shift<'e> {
         })
     }
 
-    /// Absent where a time, or what stands in the place of a null, is near the ends of its type or of the calendar.
+    /// Evaluates the expression. Returns `None` if any value, even one in a null slot, is near the limits of its type
+    /// or of the calendar.
     fn times(&self, rows: &RecordBatch) -> Result<Option<ArrayRef>> {
         let times = cast(&self.time.evaluate(rows)?.into_array(rows.num_rows())?, &DataType::Int64)?;
         let (times, (unit, zone)) = (times.as_primitive::<Int64Type>(), self.kind.clone());
@@ -106,15 +111,15 @@ impl<'e> Shift<'e> {
 
 fn column(expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Result<ArrayRef> {
     let shifted = Shift::of(expr, rows.schema_ref()).map(|shift| shift.times(rows)).transpose()?.flatten();
-    // The engine says what is wrong with a time beyond the last.
+    // Fall back to DataFusion, which also reports the error for an out-of-range timestamp.
     shifted.map_or_else(|| expr.evaluate(rows)?.into_array(rows.num_rows()), Ok)
 }
 
-/// Stands for a projection.
+/// Replaces a `ProjectionExec`, evaluating its timestamp expressions with integer arithmetic.
 #[derive(Debug)]
 struct ShiftedExec {
     input: Arc<dyn ExecutionPlan>,
-    /// The operator that was planned.
+    /// The original projection.
     planned: Arc<dyn ExecutionPlan>,
     exprs: Vec<Arc<dyn PhysicalExpr>>,
 }

@@ -1,11 +1,12 @@
-//! What all nodes of ours say alike: they have one input, whose rows they take as they come, and no expressions.
+//! Shared `ExecutionPlan` boilerplate for Sheaf's unary operators, which have no expressions and do not benefit from
+//! repartitioning.
 
 use std::sync::Arc;
 
 use datafusion::common::{DataFusionError, Result};
 use datafusion::physical_plan::{ExecutionPlan, Partitioning};
 
-/// The methods of an [`ExecutionPlan`] with one `input` that is made anew by `with_input`.
+/// Implements the common [`ExecutionPlan`] methods for a type with an `input` field and a `with_input` method.
 #[macro_export]
 macro_rules! unary {
     () => {
@@ -47,15 +48,15 @@ macro_rules! unary {
         }
     };
 }
-/// The one child of a node that has one.
+/// Returns the only child, or an error if there is not exactly one.
 pub fn only(mut children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
     match (children.pop(), children.is_empty()) {
         (Some(child), true) => Ok(child),
-        _ => Err(DataFusionError::Internal("a node of ours has one input".to_owned())),
+        _ => Err(DataFusionError::Internal("a unary operator must have exactly one input".to_owned())),
     }
 }
 
-/// As many partitions as the input has, of which nothing is known.
+/// Returns an unknown partitioning with the same number of partitions as `input`.
 pub fn unknown(input: &Arc<dyn ExecutionPlan>) -> Partitioning {
     Partitioning::UnknownPartitioning(input.properties().partitioning.partition_count())
 }

@@ -1,5 +1,7 @@
-//! Text that a filter compares with constants is read from Parquet as views into its pages and dictionaries: no bytes are copied for
-//! rows that the filter turns away. Above the filter it is the text that was planned.
+//! Filters Parquet string columns as Arrow string views (`Utf8View`).
+//!
+//! A string column that a filter only compares with constants is read as views into the Parquet pages and dictionaries,
+//! so no bytes are copied for rejected rows. The filter's output is cast back to the planned types.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,7 +28,7 @@ use crate::unary;
 
 type Expr = Arc<dyn PhysicalExpr>;
 
-/// The same filter and scan over views, if a column of text is only compared with constants.
+/// Returns a replacement for a filter over a Parquet scan, if a string column is only compared with constants.
 pub(super) fn viewed(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(None) };
     let Some((config, source)) = plain_scan(filter.input().as_ref()) else { return Ok(None) };
@@ -45,7 +47,7 @@ pub(super) fn viewed(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Exe
     Ok(Some(Arc::new(ViewedExec { input: Arc::new(input), properties: Arc::clone(node.properties()) })))
 }
 
-/// A scan of Parquet that gives columns as they are and under their names.
+/// Matches a Parquet scan that returns its columns unchanged and without renaming them.
 fn plain_scan(node: &dyn ExecutionPlan) -> Option<(&FileScanConfig, &ParquetSource)> {
     let config = crate::scan::rows::config(node)?;
     let source = config.file_source().downcast_ref::<ParquetSource>()?;
@@ -54,7 +56,7 @@ fn plain_scan(node: &dyn ExecutionPlan) -> Option<(&FileScanConfig, &ParquetSour
     (is_plain && source.table_schema().virtual_columns().is_empty()).then_some((config, source))
 }
 
-/// The same scan with these columns as views.
+/// Returns the same scan with the columns in `names` read as string views.
 fn scan_of_views(
     config: &FileScanConfig,
     source: &ParquetSource,
@@ -82,7 +84,7 @@ fn scan_of_views(
     }))
 }
 
-/// The column that an expression compares with constant texts, if that is all it does.
+/// Returns the column name if `expr` only compares one column with string literals.
 fn compared(expr: &Expr) -> Option<&str> {
     use Operator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
     let compares = expr.downcast_ref::<BinaryExpr>().is_some_and(|both| matches!(both.op(), Eq | NotEq | Lt | LtEq | Gt | GtEq));
@@ -95,13 +97,13 @@ fn compared(expr: &Expr) -> Option<&str> {
     others.iter().all(|other| as_view(other).is_some()).then(|| column.name())
 }
 
-/// A constant text as a view.
+/// Converts a string literal to a `Utf8View` literal.
 fn as_view(expr: &Expr) -> Option<Expr> {
     let ScalarValue::Utf8(text) = expr.downcast_ref::<Literal>()?.value() else { return None };
     Some(Arc::new(Literal::new(ScalarValue::Utf8View(text.clone()))))
 }
 
-/// The columns that conditions compare with constant texts and read in no other way.
+/// Returns the columns that the predicates compare with string literals and do not use in any other way.
 fn only_compared<'e>(conditions: impl Iterator<Item = &'e Expr>) -> Result<BTreeSet<String>> {
     let (mut found, mut others) = (BTreeSet::new(), BTreeSet::new());
     for condition in conditions {
@@ -117,7 +119,7 @@ fn only_compared<'e>(conditions: impl Iterator<Item = &'e Expr>) -> Result<BTree
     Ok(&found - &others)
 }
 
-/// The condition where the columns of these names are views, as in `schema`.
+/// Rewrites a predicate for `schema`, in which the columns in `names` are string views.
 fn over_views(condition: &Expr, names: &BTreeSet<String>, schema: &Schema) -> Result<Expr> {
     let changed = Arc::clone(condition).transform_up(|expr| {
         if !compared(&expr).is_some_and(|name| names.contains(name)) {
@@ -126,7 +128,7 @@ fn over_views(condition: &Expr, names: &BTreeSet<String>, schema: &Schema) -> Re
         let mut parts: Vec<Expr> =
             expr.children().into_iter().map(|part| as_view(part).unwrap_or_else(|| Arc::clone(part))).collect();
         Ok(Transformed::yes(match expr.downcast_ref::<InListExpr>() {
-            // With new children it would keep its set of the old ones.
+            // Rebuild the IN list, because `with_new_children` would keep the hash set of the old literals.
             Some(list) => Arc::new(InListExpr::try_new(parts.remove(0), parts, list.negated(), schema)?),
             None => expr.with_new_children(parts)?,
         }))
@@ -134,11 +136,11 @@ fn over_views(condition: &Expr, names: &BTreeSet<String>, schema: &Schema) -> Re
     Ok(changed?.data)
 }
 
-/// Gives the rows of a filter over views in the types of the filter that was planned.
+/// Casts the output of a filter over string views back to the schema of the original filter.
 #[derive(Debug)]
 struct ViewedExec {
     input: Arc<dyn ExecutionPlan>,
-    /// Of the planned filter: operators above count on the constants that it knows.
+    /// The properties of the original filter. Parent operators rely on the constants that it reports.
     properties: Arc<PlanProperties>,
 }
 
@@ -191,7 +193,8 @@ mod tests {
     use super::*;
     use crate::physical::quick;
 
-    /// Three files of row groups that footers can skip: with dictionaries, without, and one that lacks the text.
+    /// Writes three files with prunable row groups: one with dictionary encoding, one without, and one that lacks the
+    /// string column.
     fn files(folder: &std::path::Path) {
         let words = [Some(""), Some("air"), None, Some("deliver in person"), Some("deliver in peace"), Some("Übung")];
         let texts = || (0..60).map(|row| words[row / 10]);

@@ -1,5 +1,7 @@
-//! Says that rows are needed in one partition, and in which order, where the operator above does not say so itself. The
-//! engine plans each stage once more, and takes away every exchange and sort that nobody asks for.
+//! A marker operator that requires a single, optionally ordered, input partition.
+//!
+//! It declares the requirement for a parent operator that does not. Ballista optimizes each stage again, and removes
+//! every shuffle and sort that no operator requires.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,22 +13,23 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Inp
 
 use crate::unary;
 
-/// Passes on its one partition. It means something to planners only, so it does not travel.
+/// Requires its input in one partition and passes it through. It matters only during planning, so it is not serialized.
 #[derive(Debug)]
 pub struct WholeExec {
     input: Arc<dyn ExecutionPlan>,
     order: Option<LexOrdering>,
-    /// No other order may be made below it in its place.
+    /// Whether sorts must not be pushed below this node.
     closed: bool,
 }
 
 impl WholeExec {
-    /// Needs all rows of `input` in one partition, in `order` if there is one.
+    /// Requires all rows of `input` in one partition, sorted by `order` if given.
     pub fn new(input: Arc<dyn ExecutionPlan>, order: Option<LexOrdering>) -> Self {
         Self { input, order, closed: false }
     }
 
-    /// Stands above what depends on the order of its rows: planners push sorts down through an OFFSET without a LIMIT.
+    /// Creates a barrier against sort pushdown above an order-dependent operator. DataFusion would push a sort through
+    /// an OFFSET without a LIMIT.
     pub fn closed(input: Arc<dyn ExecutionPlan>) -> Self {
         Self { input, order: None, closed: true }
     }
@@ -64,7 +67,7 @@ impl ExecutionPlan for WholeExec {
         vec![!self.closed]
     }
 
-    /// What is skipped below it would be skipped of rows whose order nobody asks for.
+    /// An OFFSET pushed below this node would skip rows of an input whose order is no longer required.
     fn supports_limit_pushdown(&self) -> bool {
         false
     }

@@ -1,6 +1,8 @@
-//! What is known of a table's files before they are read: rows, estimates from Parquet footers, and what a reader
-//! may skip or split by. Only the number of rows is exact: an answer never comes from a footer's least and greatest
-//! values, which leave out NaN and may be cut.
+//! Table statistics for query planning: row counts, column estimates from Parquet footers, and whether files can be
+//! pruned or split.
+//!
+//! Only the row count is exact. A query result is never computed from a footer's min and max values, which ignore NaN
+//! and may be truncated.
 
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::stats::Precision;
@@ -13,19 +15,19 @@ use crate::table::Facts;
 use crate::types;
 use crate::types::ColumnSpec;
 
-/// What a scan may build on.
+/// The statistics and capabilities that a scan can rely on.
 #[derive(Debug, Clone)]
 pub(super) struct Known {
-    /// Rows of the table, exact; estimates of its columns.
+    /// The exact row count, and estimates for the columns.
     pub(super) statistics: Statistics,
-    /// Columns by which row groups may be skipped: their least and greatest values in footers say what a comparison
-    /// needs. Floats do not (NaN is greater than all numbers, and no footer tells of it), nor do texts of old writers.
+    /// For each column, whether its min and max statistics are safe to prune by. They are not for floats, because they
+    /// ignore NaN, nor for strings from old writers.
     pub(super) prunable: Vec<bool>,
-    /// True where files may be read from any line on.
+    /// Whether a reader can start at any line of a file.
     pub(super) splittable: bool,
 }
 
-/// What a scan of columns may build on. The last ones may stand in paths.
+/// Returns the properties of a scan of `columns`, of which the last `partition_columns` are partition columns.
 pub(super) fn known(facts: &Facts, columns: &[ColumnSpec], in_paths: usize) -> Result<Known, DataError> {
     let schema = types::schema(columns);
     match facts {
@@ -37,7 +39,7 @@ pub(super) fn known(facts: &Facts, columns: &[ColumnSpec], in_paths: usize) -> R
 }
 
 impl Known {
-    /// Nothing but how many rows there are.
+    /// Returns properties with a row count and no column statistics.
     fn rows_alone(rows: u64, schema: &SchemaRef, splittable: bool) -> Self {
         let num_rows = usize::try_from(rows).map_or(Precision::Absent, Precision::Exact);
         let statistics = Statistics { num_rows, ..Statistics::new_unknown(schema) };
@@ -79,7 +81,7 @@ fn extrapolate(statistics: &mut Statistics, footers: &FooterSummary) {
     }
 }
 
-/// Statistics of one file: rows exact, the rest as estimates where it can be trusted as such.
+/// Returns the statistics of one file: the exact row count, and estimates for the columns whose statistics are usable.
 fn of_file(file: &ParquetFile, schema: &SchemaRef) -> Result<Statistics, DataFusionError> {
     let found = DFParquetMetadata::statistics_from_parquet_metadata(file.metadata(), schema)?;
     let estimate = |(i, column): (usize, ColumnStatistics)| {
@@ -99,8 +101,8 @@ fn without_bounds(column: ColumnStatistics) -> ColumnStatistics {
     ColumnStatistics { min_value: Precision::Absent, max_value: Precision::Absent, ..column }
 }
 
-/// A footer that says nothing gives null as a bound; old writers compared unsigned numbers with a sign, so that the least one may be
-/// above the greatest.
+/// Drops the bounds unless they are valid. A footer without statistics gives null bounds, and old writers compared
+/// unsigned integers as signed, so the minimum may exceed the maximum.
 fn with_real_bounds(column: ColumnStatistics) -> ColumnStatistics {
     let bounds = column.min_value.get_value().zip(column.max_value.get_value());
     let is_real = bounds.is_some_and(|(least, most)| !least.is_null() && !most.is_null() && least <= most);

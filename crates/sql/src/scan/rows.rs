@@ -1,5 +1,7 @@
-//! How the engine scans files that are read row by row: one file after the other, by the code of their format. The engine's plans
-//! have no place for such a scan, so it travels as one of Arrow files, and becomes itself again where it arrives.
+//! A DataFusion `FileSource` for formats that are decoded sequentially, such as JSON, Avro and LIBSVM.
+//!
+//! DataFusion's protobuf plans cannot represent a custom file source. The scan is therefore serialized as a scan of
+//! Arrow files together with the real format, and restored after deserialization.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -25,7 +27,7 @@ use sheaf_job::Format;
 use crate::formats::{self, FileBytes, RowFormat};
 use crate::pinned;
 
-/// Files of one format.
+/// A file source that decodes whole files with a [`RowFormat`].
 #[derive(Clone)]
 pub(super) struct RowSource {
     format: Format,
@@ -36,10 +38,10 @@ pub(super) struct RowSource {
 }
 
 impl RowSource {
-    /// Of a format that is read row by row.
+    /// Creates the source. Fails if the format has no [`RowFormat`] decoder.
     pub(super) fn try_new(format: Format, table: TableSchema) -> Result<Self> {
         let reader = formats::of(format).by_rows();
-        let reader = reader.ok_or_else(|| DataFusionError::Internal(format!("{} is not read by rows", format.title())))?;
+        let reader = reader.ok_or_else(|| DataFusionError::Internal(format!("{} has no sequential decoder", format.title())))?;
         let projection = SplitProjection::unprojected(&table);
         Ok(Self { format, reader, table, projection, metrics: ExecutionPlanMetricsSet::new() })
     }
@@ -99,7 +101,7 @@ struct Opener {
     reader: &'static dyn RowFormat,
     url: ObjectStoreUrl,
     store: Arc<dyn ObjectStore>,
-    /// Columns that are asked for.
+    /// The columns to read.
     schema: SchemaRef,
 }
 
@@ -115,7 +117,8 @@ impl FileOpener for Opener {
     }
 }
 
-/// The scan of Arrow files as which a scan of ours travels, and the format of its files; `None` for other nodes.
+/// Returns the file format of a [`RowSource`] scan, and the scan of Arrow files that replaces it for serialization.
+/// Returns `None` for other nodes.
 pub fn carried(node: &dyn ExecutionPlan) -> Option<(Format, Arc<dyn ExecutionPlan>)> {
     let config = config(node)?;
     let ours = config.file_source().downcast_ref::<RowSource>()?;
@@ -123,26 +126,26 @@ pub fn carried(node: &dyn ExecutionPlan) -> Option<(Format, Arc<dyn ExecutionPla
     Some((ours.format, over(config, &carrier, &ours.projection.source).ok()?))
 }
 
-/// The scan that [`carried`] made a scan of Arrow files of.
+/// Restores the scan that [`to_serializable_scan`] replaced.
 ///
 /// # Errors
-/// The node is none, or the format is not read row by row.
+/// The node is not a file scan, or the format has no [`RowFormat`] decoder.
 pub fn arrived(node: &dyn ExecutionPlan, format: Format) -> Result<Arc<dyn ExecutionPlan>> {
-    let other = || DataFusionError::Internal(format!("{} is no scan of files", node.name()));
+    let other = || DataFusionError::Internal(format!("{} is not a file scan", node.name()));
     let config = config(node).ok_or_else(other)?;
     let source = config.file_source();
     let projection = source.projection().ok_or_else(other)?;
     over(config, &RowSource::try_new(format, source.table_schema().clone())?, projection)
 }
 
-/// What a node scans, if it scans files.
+/// Returns the scan configuration of a node, if it is a file scan.
 pub(crate) fn config(node: &dyn ExecutionPlan) -> Option<&FileScanConfig> {
     let source: &dyn Any = node.downcast_ref::<DataSourceExec>()?.data_source().as_ref();
     source.downcast_ref()
 }
 
 fn over(config: &FileScanConfig, source: &dyn FileSource, projection: &ProjectionExprs) -> Result<Arc<dyn ExecutionPlan>> {
-    let lost = || DataFusionError::Internal("a scan loses its columns".to_owned());
+    let lost = || DataFusionError::Internal("the file source did not accept the scan's projection".to_owned());
     let source = source.try_pushdown_projection(projection)?.ok_or_else(lost)?;
     Ok(DataSourceExec::from_data_source(FileScanConfigBuilder::from(config.clone()).with_source(source).build()))
 }

@@ -1,4 +1,5 @@
-//! Scans give the rows of our own readers, whatever the number of partitions, and only those that were pinned.
+//! Tests that table scans return the same rows as Sheaf's own readers on any number of partitions, and read only the
+//! pinned files.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fs::{self, File};
@@ -117,10 +118,10 @@ async fn scans_are_split_and_push_conditions_and_columns() {
     let plan = physical(&session, "SELECT name FROM t WHERE id >= 300").await;
     assert!(plan.contains("file_groups={8 groups") && plan.contains("projection=[id, name]"), "{plan}");
     assert!(plan.contains("pruning_predicate=") && plan.contains("FilterExec"), "{plan}");
-    // Answered by the footers.
+    // The row count comes from the footers, without a scan.
     let plan = physical(&session, "SELECT count(*) FROM t").await;
     assert!(!plan.contains("DataSourceExec"), "{plan}");
-    // Never answered by bounds, which leave NaN out.
+    // Min and max never come from the statistics, which ignore NaN.
     let plan = physical(&session, "SELECT max(x), min(id) FROM t").await;
     assert!(plan.contains("DataSourceExec"), "{plan}");
 }
@@ -156,7 +157,7 @@ async fn a_changed_file_is_an_error() {
     let session = world.ready(&parquet(&world), 2).await;
     let before = text(&session, "SELECT sum(id) AS s FROM t").await.unwrap();
     write(&world.dir.path().join("t/part 1 ä.parquet"), &rows(5, 1));
-    // A file that nobody pinned is not there.
+    // A file that is added after pinning is ignored.
     write(&world.dir.path().join("t/part 3.parquet"), &rows(9000, 10));
     let error = text(&session, "SELECT sum(id) AS s FROM t").await.unwrap_err().to_string();
     assert!(error.contains("input changed: ") && error.contains("part 1 ä.parquet"), "{before}\n{error}");
@@ -232,10 +233,10 @@ async fn declared_types_that_do_not_fit_are_errors() {
         ..world.table("a.txt")
     };
     let error = open_table::open(&world.stores, &declared("date")).await.unwrap_err().to_string();
-    assert!(error.contains("a.txt: record 1, column `n`: `1` is not of the type date"), "{error}");
+    assert!(error.contains("a.txt: record 1, column `n`: cannot parse `1` as date"), "{error}");
     let session = world.ready(&declared("int8"), 2).await;
     let error = text(&session, "SELECT sum(n) FROM t").await.unwrap_err().to_string();
-    assert!(error.contains("column `n`: `300` is not of the type int8"), "{error}");
+    assert!(error.contains("column `n`: cannot parse `300` as int8"), "{error}");
 }
 
 #[tokio::test]
@@ -250,7 +251,7 @@ async fn plans_travel_with_their_pins() {
         let session = world.ready(&table, 4).await;
         let plan = session.sql(sql).await.unwrap().create_physical_plan().await.unwrap();
         let bytes = datafusion_proto::bytes::physical_plan_to_bytes(plan).unwrap();
-        // Another process: the same stores, and no table.
+        // Simulate another process, which has the same stores but no registered table.
         let elsewhere = world.session(4).task_ctx();
         let plan = datafusion_proto::bytes::physical_plan_from_bytes(&bytes, &elsewhere).unwrap();
         let found = datafusion::physical_plan::collect(plan, elsewhere).await.unwrap();
@@ -259,7 +260,7 @@ async fn plans_travel_with_their_pins() {
     }
 }
 
-/// What people save, the question, and the answer that a clean file gives.
+/// A test case: file name, file content, SQL expression and expected result.
 type Spelling = (&'static str, &'static [u8], &'static str, &'static str);
 
 const SPELLINGS: [Spelling; 17] = [
@@ -328,7 +329,7 @@ async fn folders_with_the_log_of_another_lake_are_refused_and_what_lies_beside_i
         put(&format!("{kind}/a.csv"), "x\n1\n");
         put(&format!("{kind}/{log}"), "{}");
         let error = open_table::open(&world.stores, &world.table(kind)).await.unwrap_err().to_string();
-        assert!(error.contains(&format!("is a table of {kind}")), "{error}");
+        assert!(error.contains(&format!("is an Apache {kind} table")), "{error}");
     }
     put("t/a.csv", "x\n1\n");
     put("t/README.txt", "Orders");

@@ -1,4 +1,4 @@
-//! Compares the SQL of two jobs, to tell whether their prepared columns mean the same.
+//! Compares the `prepare` SQL of two jobs, to detect columns that are computed differently.
 
 use datafusion::sql::sqlparser::ast::{Expr, Query, Select, SelectItem, SetExpr, Statement};
 use sheaf_job::Job;
@@ -23,20 +23,21 @@ fn is_column(expr: &Expr, name: &str) -> bool {
     }
 }
 
-/// The first of some prepared columns that a newer job may make in another way than an older one. Which rows the outermost WHERE
-/// keeps, other columns, paths and the values of parameters make no difference.
+/// Returns the first of `columns` that job `new` may compute differently from job `old`.
+///
+/// Differences in the outermost WHERE clause, in other columns, in paths and in parameter values are ignored.
 pub fn made_otherwise<'a>(old: &Job, new: &Job, mut columns: impl Iterator<Item = &'a String>) -> Option<&'a String> {
     let view = |job: &Job, name: &String| {
         let sql = job.tables.iter().find(|table| table.name == *name)?.sql.as_ref()?;
         Some(parsed(sql).map_or_else(|| sql.clone(), |query| query.to_string()))
     };
     let same_views = old.tables.iter().all(|table| view(old, &table.name) == view(new, &table.name));
-    // An imported model has no SQL to differ from.
+    // An imported model has no SQL to compare.
     let (old, new) = (Making::of(old)?, Making::of(new)?);
     columns.find(|column| !same_views || old.rest != new.rest || old.of_column(column) != new.of_column(column))
 }
 
-/// The outermost list of a `prepare`, and all else but its condition.
+/// A `prepare` query, split into its outermost SELECT list and the rest, without the outermost WHERE clause.
 struct Making {
     list: Vec<SelectItem>,
     rest: String,
@@ -53,7 +54,8 @@ impl Making {
         Some(Self { list: list.unwrap_or_default(), rest: query.to_string().replace('"', "") })
     }
 
-    /// What is done to make a column; nothing where it is taken as it is.
+    /// Returns the expressions and renames that define a column. The result is empty if the column is passed through
+    /// unchanged.
     fn of_column(&self, name: &str) -> Vec<String> {
         let mut done = Vec::new();
         for item in &self.list {

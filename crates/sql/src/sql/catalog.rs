@@ -1,5 +1,5 @@
-//! What a text may name: a catalog of its own for each query, with the job's tables and the views planned so far. Nothing
-//! that a session happens to know besides is visible.
+//! The per-query catalog, which holds the job's tables and the views planned so far. Other tables registered in the
+//! session are not visible.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use super::bundles::{self, ColumnBundles};
 use super::{Planned, TableShape, ViewText, message};
 use crate::optimizer::dependencies::TrueDependencyPlanner;
 
-/// A session state that sees some tables and views, and no others.
+/// A session state in which only the given tables and views are visible.
 pub(super) struct Scope {
-    /// Plans over them.
+    /// The state used for planning.
     pub(super) state: SessionState,
-    /// Names and columns, without bundles.
+    /// The name and schema of each table and view, without bundles.
     pub(super) columns: Vec<(String, SchemaRef)>,
     /// The bundles that the tables have in place of some columns.
     pub(super) bundles: Option<ColumnBundles>,
@@ -48,14 +48,15 @@ impl Scope {
         Ok(scope)
     }
 
-    /// Makes a planned view visible to what comes after it, and where it says so, in place of what had its name.
+    /// Makes a planned view visible to later SQL. If `view.replaces_existing` is set, it replaces the table or view of
+    /// the same name.
     pub(super) fn add_view(&mut self, view: &ViewText, plan: LogicalPlan) -> Result<(), JobError> {
         let columns = Arc::new(bundles::flat_schema(plan.schema().as_arrow()));
         let mut names = BTreeSet::new();
         for field in columns.fields() {
             if !names.insert(field.name().clone()) {
-                return Err(JobError::at(&view.path, format!("column `{}` stands twice in the view", field.name()))
-                    .hint("name one of them with AS"));
+                return Err(JobError::at(&view.path, format!("duplicate column name `{}` in the view", field.name()))
+                    .hint("rename one of them with AS"));
             }
         }
         if view.again {
@@ -67,7 +68,7 @@ impl Scope {
 
     fn add(&mut self, name: &str, provider: Arc<dyn TableProvider>, columns: SchemaRef, path: &str) -> Result<(), JobError> {
         if self.schema.table_exist(name) {
-            return Err(JobError::at(path, "the table name stands twice"));
+            return Err(JobError::at(path, "duplicate table name"));
         }
         self.columns.push((name.to_owned(), columns));
         let added = self.schema.register_table(name.to_owned(), provider);
@@ -85,13 +86,13 @@ fn state(session: &SessionContext, schema: Arc<MemorySchemaProvider>) -> QueryRe
     Ok(builder.with_relation_planners(vec![Arc::new(TrueDependencyPlanner)]).build())
 }
 
-/// What is known of the views planned so far, beside their plans.
+/// Metadata about the views planned so far, by name.
 #[derive(Default)]
 pub(super) struct Names {
     views: BTreeMap<String, View>,
 }
 
-/// What a query takes over from the views that it reads.
+/// The properties that a query inherits from a view that it reads.
 #[derive(Debug, Clone, Default)]
 pub(super) struct View {
     relations: u64,
@@ -108,17 +109,17 @@ impl Names {
         self.views.insert(view.name.clone(), entry);
     }
 
-    /// True for the name of a view.
+    /// Returns whether `name` is a view.
     pub(super) fn has(&self, name: &str) -> bool {
         self.views.contains_key(name)
     }
 
-    /// How many base tables stand behind a name.
+    /// Returns the number of base table references that `name` expands to.
     pub(super) fn relations(&self, name: &str) -> u64 {
         self.views.get(name).map_or(1, |v| v.relations)
     }
 
-    /// All that some views take.
+    /// Returns the combined metadata of the views in `names`.
     pub(super) fn of(&self, names: &BTreeSet<String>) -> View {
         let mut all = View::default();
         for view in names.iter().filter_map(|n| self.views.get(n)) {
@@ -130,7 +131,7 @@ impl Names {
     }
 }
 
-/// A table that can be planned over and not read.
+/// A table that has only a schema. It can be used for planning but not scanned.
 #[derive(Debug)]
 struct Shape(SchemaRef);
 

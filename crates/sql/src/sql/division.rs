@@ -1,4 +1,4 @@
-//! Tells of whole numbers divided by whole numbers: `clicks / views` drops the fraction, which nobody means by a rate.
+//! Warnings about integer division. `clicks / views` discards the fraction, which is rarely intended for a rate.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,10 +7,10 @@ use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator};
 
-/// Warnings for the divisions of a plan as it was written, each once.
+/// Returns one warning for each distinct integer division in the plan as written.
 pub(super) fn warnings(plan: &LogicalPlan, path: &str) -> Vec<String> {
     let mut found = BTreeSet::new();
-    // What cannot be typed here is an error elsewhere.
+    // Expressions whose type cannot be determined are reported elsewhere.
     let _ = plan.apply_with_subqueries(|node| {
         let below = node.inputs().iter().try_fold(DFSchema::empty(), |all, input| all.join(input.schema()));
         let schema = below.map_or_else(|_| Arc::clone(node.schema()), Arc::new);
@@ -18,7 +18,7 @@ pub(super) fn warnings(plan: &LogicalPlan, path: &str) -> Vec<String> {
     });
     let tell = |division: String| {
         format!(
-            "{path}: `{division}` divides whole numbers and drops the fraction; write CAST(… AS DOUBLE) around one of them, or AS BIGINT around both if that is meant"
+            "{path}: `{division}` is an integer division and drops the fraction; apply CAST(… AS DOUBLE) to one operand, or CAST(… AS BIGINT) to the result if this is intended"
         )
     };
     found.into_iter().map(tell).collect()
@@ -28,7 +28,7 @@ fn look(expr: &Expr, schema: &DFSchema, found: &mut BTreeSet<String>) -> Result<
     expr.apply(|expr| {
         let is_whole = |expr: &Expr| expr.get_type(schema).is_ok_and(|kind| kind.is_integer());
         match expr {
-            // The fraction is dropped on purpose.
+            // An explicit cast to an integer shows that the truncation is intended.
             Expr::Cast(cast) if cast.field.data_type().is_integer() => return Ok(TreeNodeRecursion::Jump),
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Divide, right }) if is_whole(left) && is_whole(right) => {
                 let plain = |side: &Expr| match side {

@@ -1,5 +1,8 @@
-//! Functions as other systems spell them, written as they are here: `if(a, b, c)` is CASE, `year(t)` a part of a date, and the
-//! unit of a difference stands first.
+//! Rewrites functions from other SQL dialects (Spark, DuckDB, BigQuery, MySQL) to their DataFusion or Sheaf
+//! equivalents.
+//!
+//! For example, `if(a, b, c)` becomes CASE, `year(t)` becomes `date_part`, and `date_diff` gets its unit as the first
+//! argument.
 
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
@@ -7,7 +10,7 @@ use datafusion::sql::sqlparser::ast::{
     NullTreatment, ObjectName, ObjectNamePart, Value, WindowFrameBound, WindowSpec, WindowType,
 };
 
-/// Parts of a date that are functions elsewhere, by the name of the function.
+/// Date part functions of other dialects, each with its `date_part` field.
 const PARTS: &[(&str, &str)] = &[
     ("year", "year"),
     ("quarter", "quarter"),
@@ -20,10 +23,10 @@ const PARTS: &[(&str, &str)] = &[
     ("hour", "hour"),
     ("minute", "minute"),
 ];
-/// Names of units without quotes, as in `datediff(day, a, b)`.
+/// Time units, which may be written without quotes, as in `datediff(day, a, b)`.
 const UNITS: &[&str] = &["year", "quarter", "month", "week", "day", "hour", "minute", "second", "millisecond", "microsecond"];
 
-/// Writes a call as it is here, if another system spells it so.
+/// Rewrites `expr` in place if it uses the syntax of another dialect.
 pub(super) fn as_here(expr: &mut Expr) {
     if let Expr::RLike { negated, expr: value, pattern, .. } = expr {
         let op = if *negated { BinaryOperator::PGRegexNotMatch } else { BinaryOperator::PGRegexMatch };
@@ -106,7 +109,7 @@ fn move_null_flag(call: &mut Function, name: &str) {
     }
 }
 
-/// Plain arguments of a plain call.
+/// Returns the positional arguments of a call without OVER, FILTER, DISTINCT or other clauses.
 fn arguments(call: &Function) -> Option<Vec<Expr>> {
     let FunctionArguments::List(list) = &call.args else { return None };
     if call.over.is_some() || call.filter.is_some() || !list.clauses.is_empty() || list.duplicate_treatment.is_some() {
@@ -119,7 +122,7 @@ fn arguments(call: &Function) -> Option<Vec<Expr>> {
     list.args.iter().map(plain).collect()
 }
 
-/// The unit that an argument names.
+/// Returns the time unit that an argument names, if any.
 fn unit(expr: &Expr) -> Option<String> {
     let name = match expr {
         Expr::Identifier(name) if name.quote_style.is_none() => name.value.to_ascii_lowercase(),

@@ -1,4 +1,5 @@
-//! Plans the view of a `history` section for the actual types of its tables; see [`sheaf_job::history`].
+//! Point-in-time features: specializes the view of a `history` section for the column types of its tables. See
+//! [`sheaf_job::history`].
 
 use std::borrow::Cow;
 
@@ -14,7 +15,7 @@ use crate::parquet_file::ParquetFile;
 use crate::table::{Facts, OpenTable};
 use crate::types;
 
-/// Returns the SQL to plan for a view, and warnings. Any view but a history keeps its SQL.
+/// Returns the SQL to plan for a view, and any warnings. Other views keep their SQL.
 pub(super) fn specialize_view<'a>(sql: &'a str, scope: &Scope) -> Result<(Cow<'a, str>, Vec<String>), JobError> {
     let Some(spec) = HistorySpec::from_view(sql)? else { return Ok((Cow::Borrowed(sql), Vec::new())) };
     let typed = spec.to_sql(&|table, column| {
@@ -24,7 +25,7 @@ pub(super) fn specialize_view<'a>(sql: &'a str, scope: &Scope) -> Result<(Cow<'a
     Ok((Cow::Owned(typed.sql), typed.warnings))
 }
 
-/// Returns the warnings of a job's history about time zones and local midnights, which follow from Parquet footers.
+/// Returns warnings about time zones and local midnights in a job's `history` section, based on Parquet footers.
 pub fn zone_warnings(job: &Job, tables: &[(String, OpenTable)]) -> Result<Vec<String>, JobError> {
     let stored_type = |table: &str, column: &str| {
         let (_, open) = tables.iter().find(|(name, _)| name == table)?;

@@ -1,6 +1,8 @@
-//! How large a plan may be, so that planning takes a bounded time and evaluation a bounded stack. The optimiser puts the
-//! expressions of one step into those of the next: `a + a AS a` in thirty nested SELECTs would become a thousand million
-//! terms. So every expression is weighed as if all that it reads were put in.
+//! Limits on the size of a logical plan, which bound planning time and stack usage.
+//!
+//! The optimizer inlines the expressions of one projection into the next, so `a + a AS a` in thirty nested SELECTs
+//! would grow to a billion terms. Every expression is therefore measured as if all the columns that it reads were
+//! inlined.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -15,25 +17,25 @@ use super::message;
 use super::walk::walk;
 use crate::bundle_schema;
 
-/// Steps of a plan, views and WITH parts inlined.
+/// The maximum number of plan nodes, with views and CTEs inlined.
 const MAX_NODES: usize = 4_000;
-/// Joins, subqueries, aggregates, windows and sorts above each other. The optimizer cannot merge them, and planning,
-/// serializing and running a plan all take stack for each.
+/// The maximum nesting of joins, subqueries, aggregates, windows and sorts. The optimizer cannot merge them, and
+/// planning, serializing and running a plan all use stack space for each.
 const MAX_HEIGHT: usize = 1_000;
-/// Columns of one step.
+/// The maximum number of columns of one plan node.
 pub(super) const MAX_COLUMNS: usize = 20_000;
-/// Columns of all steps.
+/// The maximum total number of columns of all plan nodes.
 const MAX_ALL_COLUMNS: usize = 1_000_000;
-/// Columns of all joins, each with those of both its sides: the optimiser's time grows with their square.
+/// The maximum total number of columns of all joins, counting both sides. Optimizer time is quadratic in it.
 const MAX_JOINED_COLUMNS: usize = 50_000;
-/// Operators and calls above each other. Evaluating and printing take a few KiB of stack for each.
+/// The maximum nesting of operators and calls. Evaluating and printing use a few KiB of stack per level.
 const MAX_DEPTH: u64 = 250;
-/// Operators, calls and columns of one expression.
+/// The maximum number of operators, calls and columns in one expression.
 const MAX_TERMS: u64 = 20_000;
-/// The same of all expressions of a plan.
+/// The maximum number of operators, calls and columns in all expressions of a plan.
 const MAX_ALL_TERMS: u64 = 2_000_000;
 
-/// An error where a plan is too large.
+/// Returns an error if the plan exceeds a limit.
 pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
     let failed = |e| JobError::at(path, message(&e));
     check_size(plan, path)?;
@@ -41,21 +43,21 @@ pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
     plan.visit_with_subqueries(&mut scales).map_err(failed)?;
     if let Some(height) = scales.heights.pop().filter(|height| *height > MAX_HEIGHT) {
         let what = format!(
-            "the query stacks {height} joins, subqueries, aggregates, windows and sorts, at most {MAX_HEIGHT} are allowed"
+            "the query nests {height} joins, subqueries, aggregates, windows and sorts, at most {MAX_HEIGHT} are allowed"
         );
         return Err(
             JobError::at(path, what).hint("each window with its own PARTITION BY or ORDER BY counts: split it into several jobs")
         );
     }
     let Heaviest { depth, terms, all } = scales.heaviest;
-    let remedy = "compute parts of it in a job of their own, which writes them";
+    let remedy = "compute some of the expressions in a separate job that writes its result";
     if depth > MAX_DEPTH {
         let what =
-            format!("too many operators above each other, with what the query's steps put in ({depth}, at most {MAX_DEPTH})");
+            format!("too many nested operators after inlining subqueries and views ({depth}, at most {MAX_DEPTH})");
         return Err(JobError::at(path, what).hint(remedy));
     }
     if terms > MAX_TERMS || all > MAX_ALL_TERMS {
-        let what = format!("an expression has {terms} terms with what the query's steps put in, at most {MAX_TERMS} are allowed");
+        let what = format!("an expression has {terms} terms after inlining subqueries and views, at most {MAX_TERMS} are allowed");
         let all = format!("the query's expressions have {all} terms, at most {MAX_ALL_TERMS} are allowed");
         return Err(JobError::at(path, if terms > MAX_TERMS { what } else { all }).hint(remedy));
     }
@@ -72,7 +74,7 @@ pub(super) fn check_windows(statement: &mut ast::Statement, path: &str) -> Resul
     Err(JobError::at(path, what).hint("each window with its own PARTITION BY or ORDER BY counts: split it into several jobs"))
 }
 
-/// Breaks at the first window too many.
+/// Stops as soon as one SELECT exceeds the window limit.
 struct WindowCounter {
     /// The windows outside any SELECT, and those of each SELECT that is being visited, without their frames.
     open: Vec<HashSet<String>>,
@@ -101,8 +103,8 @@ impl VisitorMut for WindowCounter {
     }
 }
 
-/// Counts before anything is computed of the plan, and stops where there is too much: a plan may be a small graph with
-/// many paths.
+/// Checks the node and column counts, stopping as soon as a limit is exceeded. This runs first, because a plan with
+/// shared subplans may be a small graph with very many paths.
 fn check_size(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
     let (mut steps, mut widest, mut columns, mut joined) = (0, 0, 0, 0);
     let walk = plan.apply_with_subqueries(|node| {
@@ -114,24 +116,25 @@ fn check_size(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
     });
     walk.map_err(|e| JobError::at(path, message(&e)))?;
     let what = match () {
-        () if steps > MAX_NODES => format!("the query has more than {MAX_NODES} steps"),
-        () if widest > MAX_COLUMNS => format!("a step of the query has {widest} columns, at most {MAX_COLUMNS} are allowed"),
-        () if columns > MAX_ALL_COLUMNS => format!("the steps of the query have more than {MAX_ALL_COLUMNS} columns together"),
+        () if steps > MAX_NODES => format!("the query plan has more than {MAX_NODES} nodes"),
+        () if widest > MAX_COLUMNS => format!("a node of the query plan has {widest} columns, at most {MAX_COLUMNS} are allowed"),
+        () if columns > MAX_ALL_COLUMNS => format!("the nodes of the query plan have more than {MAX_ALL_COLUMNS} columns in total"),
         () if joined > MAX_JOINED_COLUMNS => {
-            format!("the joins of the query have more than {MAX_JOINED_COLUMNS} columns together")
+            format!("the joins of the query have more than {MAX_JOINED_COLUMNS} columns in total")
         }
         () => return Ok(()),
     };
     Err(JobError::at(path, what).hint("split it into several jobs, or select fewer columns early"))
 }
 
-/// What a column stands for.
+/// The size of an expression after the columns that it reads are inlined.
 #[derive(Debug, Clone, Copy, Default)]
 struct Weight {
     depth: u64,
     terms: u64,
 }
 
+/// The greatest depth and term count of any expression, and the term count of all expressions.
 #[derive(Debug, Default)]
 struct Heaviest {
     depth: u64,
@@ -139,14 +142,14 @@ struct Heaviest {
     all: u64,
 }
 
-/// Weighs a plan from its leaves up.
+/// Computes the inlined size of every expression of a plan, bottom up.
 #[derive(Default)]
 struct Scales {
-    /// Weights of the columns of each node that is done and whose parent is not.
+    /// The column sizes of each visited node whose parent has not been finished.
     done: Vec<Vec<Weight>>,
-    /// Heights of the same nodes, as [`MAX_HEIGHT`] counts them.
+    /// The heights of the same nodes, counted as for [`MAX_HEIGHT`].
     heights: Vec<usize>,
-    /// How many were done when each open node was met.
+    /// For each node being visited, the length of `done` when it was entered.
     open: Vec<usize>,
     heaviest: Heaviest,
 }
@@ -167,7 +170,7 @@ impl<'n> TreeNodeVisitor<'n> for Scales {
         let merges = matches!(node, LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_));
         let highest = self.heights.drain(first..).max();
         self.heights.push(highest.map_or(0, |highest| highest + subqueries + usize::from(!merges)));
-        // Those of subqueries came first; they are read as one value.
+        // Subqueries are visited before inputs. They are skipped here, because each is read as a single value.
         let inputs = &below[subqueries..];
         let joined: Vec<Weight> = inputs.iter().flatten().copied().collect();
         let schema = joined_schema(node)?;
@@ -185,7 +188,8 @@ impl<'n> TreeNodeVisitor<'n> for Scales {
     }
 }
 
-/// Weights of a node's columns. What an aggregate, a window or a scan gives is computed there and put in nowhere.
+/// Returns the sizes of a node's output columns. The results of aggregates, windows and scans are never inlined, so
+/// each counts as one term.
 fn outputs(node: &LogicalPlan, exprs: Vec<Weight>, inputs: &[Vec<Weight>], joined: Vec<Weight>) -> Vec<Weight> {
     let width = node.schema().fields().len();
     let mut columns = match node {
@@ -204,7 +208,7 @@ fn outputs(node: &LogicalPlan, exprs: Vec<Weight>, inputs: &[Vec<Weight>], joine
     columns
 }
 
-/// Columns of all inputs, side by side.
+/// Returns the concatenated schema of a join's inputs, or the schema of the first input of any other node.
 fn joined_schema(node: &LogicalPlan) -> Result<DFSchema> {
     match node {
         LogicalPlan::Join(join) => join.left.schema().join(join.right.schema()),
@@ -212,6 +216,7 @@ fn joined_schema(node: &LogicalPlan) -> Result<DFSchema> {
     }
 }
 
+/// Returns the inlined size of `expr`, given the sizes of the columns of `schema`.
 fn weigh(expr: &Expr, schema: &DFSchema, columns: &[Weight]) -> Result<Weight> {
     struct Walk<'a> {
         schema: &'a DFSchema,

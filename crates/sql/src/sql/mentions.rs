@@ -1,4 +1,6 @@
-//! Under which conditions texts read a table, as far as their grammar says it before any file is opened. What is not plain says nothing.
+//! Extracts predicates for partition pruning from the syntax of a query, before any file is opened.
+//!
+//! The analysis is conservative: a construct that it does not recognize disables pruning.
 
 use std::ops::ControlFlow;
 
@@ -11,17 +13,20 @@ use super::walk::walk;
 use super::{ViewText, text};
 use crate::types::ColumnSpec;
 
-/// The column that a probe gives.
+/// The name of the file index column that a probe query selects.
 pub(crate) const FILE: &str = "number/of/file";
 
-/// A place where a table stands in FROM.
+/// One reference to a table in a FROM clause.
 pub(crate) struct Mention {
-    /// For each condition that its rows must meet, a query for [`FILE`] of the table's rows that do.
+    /// One probe query per predicate on this reference. Each selects [`FILE_INDEX_COLUMN`] from the rows that satisfy
+    /// its predicate.
     pub(crate) probes: Vec<String>,
 }
 
-/// All mentions of a table in a query and in views, with their conditions about some columns. `None` unless each stands right under
-/// a WHERE and names the columns that it takes: `*` means those of all files, unless the table `has_fixed_schema`.
+/// Returns every reference to `table` in a query and its views, with the predicates on `columns`.
+///
+/// Returns `None` unless each reference is filtered directly by a WHERE clause and lists the columns that it selects.
+/// `*` is allowed only with `has_fixed_schema`, because otherwise it depends on the columns of all files.
 pub(crate) fn of(
     table: &str,
     columns: &[ColumnSpec],
@@ -43,7 +48,7 @@ struct Look<'l> {
     table: &'l str,
     columns: &'l [ColumnSpec],
     has_fixed_schema: bool,
-    /// How often the table is named anywhere.
+    /// The number of references to the table anywhere in the SQL.
     named: usize,
     found: Vec<Mention>,
 }
@@ -53,6 +58,7 @@ impl Look<'_> {
         name.0.last().and_then(|part| part.as_ident()).is_some_and(|ident| ident.value == self.table)
     }
 
+    /// Returns the probe query for a predicate, or `None` if it has a subquery or names none of the columns.
     fn probe(&self, table: &TableFactor, condition: &Expr) -> Option<String> {
         let written = condition.to_string();
         let is_about = self.columns.iter().any(|column| written.contains(&column.name));
@@ -60,7 +66,7 @@ impl Look<'_> {
             return None;
         }
         let probe = format!("SELECT \"{FILE}\" FROM {table} WHERE {written}");
-        // Not every expression is written so that it is read the same again.
+        // Not every expression survives printing and parsing, so check the round trip.
         let Statement::Query(query) = text::parse(&probe, "").ok()? else { return None };
         matches!(query.body.as_ref(), SetExpr::Select(again) if again.selection.as_ref() == Some(condition)).then_some(probe)
     }
@@ -96,7 +102,7 @@ impl VisitorMut for Look<'_> {
     }
 }
 
-/// Stops at the first.
+/// A visitor that stops at the first subquery.
 struct Subqueries;
 
 impl VisitorMut for Subqueries {
@@ -107,7 +113,8 @@ impl VisitorMut for Subqueries {
     }
 }
 
-/// The tables whose rows a WHERE sees as they are: no join puts nulls in their place or merges their columns.
+/// Returns the tables whose rows reach the WHERE clause unchanged: no join pads them with nulls or merges their
+/// columns.
 fn filtered(from: &TableWithJoins) -> Vec<&TableFactor> {
     let mut tables = vec![&from.relation];
     for join in &from.joins {

@@ -1,4 +1,5 @@
-//! Errors of planning in our words: what was not found, what is known instead, lower case and without prefixes.
+//! Translates DataFusion errors into Sheaf's error style: lower case, without prefixes, and with hints such as similar
+//! names.
 
 use std::collections::BTreeSet;
 
@@ -14,10 +15,10 @@ use crate::functions::known::list_functions;
 use crate::operators::MAX_SQL_DEPTH;
 use crate::types::OPAQUE;
 
-/// Where errors say that the statement is wrong.
+/// The path that errors use to refer to an ad-hoc statement.
 pub const JOB_PATH: &str = "sql";
 
-/// An error of planning `sql`.
+/// Converts an error from planning `sql` into a [`JobError`] with a location and a hint.
 pub(super) fn planning_error(error: &DataFusionError, scope: &Scope, sql: &str, path: &str) -> JobError {
     let text = message(error);
     if let DataFusionError::SchemaError(inner, _) = error.find_root()
@@ -37,8 +38,8 @@ pub(super) fn planning_error(error: &DataFusionError, scope: &Scope, sql: &str, 
     }
     if namesakes::met(error) {
         let name = text.split('"').nth(1).or_else(|| text.rsplit(' ').next()).unwrap_or_default();
-        return JobError::at(path, format!("two columns or expressions go by the name `{name}`"))
-            .hint("casts and brackets are no part of a name: compute one of them in a subquery, and name it there with AS");
+        return JobError::at(path, format!("two columns or expressions have the same name `{name}`"))
+            .hint("generated names ignore casts and parentheses; compute one of them in a subquery and rename it there with AS");
     }
     if let Some(unreadable) = unreadable(scope, sql, path) {
         return unreadable;
@@ -55,9 +56,9 @@ pub(super) fn planning_error(error: &DataFusionError, scope: &Scope, sql: &str, 
     JobError::at(path, text)
 }
 
-/// A path with the line and column at which a name stands in a text: `prepare[3:14]`.
+/// Returns `path` with the line and column where `name` occurs in `sql`, as in `prepare[3:14]`.
 fn within(path: &str, sql: &str, table: Option<&str>, name: &str) -> String {
-    // A line that was typed needs no finger on it.
+    // A one-line ad-hoc query needs no position.
     if path == JOB_PATH && !sql.trim().contains('\n') {
         return path.to_owned();
     }
@@ -80,34 +81,34 @@ fn unknown_function(name: &str, scope: &Scope, at: String) -> JobError {
         .into_iter()
         .flat_map(|function| std::iter::once(function.name).chain(function.also))
         .collect();
-    let error = JobError::at(at, format!("function `{name}` is not known"));
+    let error = JobError::at(at, format!("unknown function `{name}`"));
     match nearest(name, known.iter().map(String::as_str)) {
-        Some(near) => error.hint(format!("did you mean `{near}`? `sheaf sql --functions` lists all")),
-        None => error.hint("`sheaf sql --functions` lists all"),
+        Some(near) => error.hint(format!("did you mean `{near}`? `sheaf sql --functions` lists all functions")),
+        None => error.hint("`sheaf sql --functions` lists all functions"),
     }
 }
 
-/// A column whose type nothing here can read, if the text names one: to the planner it is NULL.
+/// Returns an error if `sql` names a column of an unsupported type. The planner sees such a column as `NULL`.
 fn unreadable(scope: &Scope, sql: &str, path: &str) -> Option<JobError> {
     let words: BTreeSet<&str> = sql.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
     let mut fields = scope.columns.iter().flat_map(|(_, schema)| schema.fields());
     let (field, kind) =
         fields.find_map(|f| Some((f, f.metadata().get(OPAQUE)?)).filter(|(f, _)| words.contains(f.name().as_str())))?;
     let error = JobError::at(path, format!("column `{}` has the type {kind}, which is not supported", field.name()));
-    Some(error.hint("write each of its values as a column of its own before"))
+    Some(error.hint("flatten it into separate columns before reading the table"))
 }
 
-/// A function of numbers that is given text.
+/// Returns the error for a numeric function that was called with a string.
 fn of_text(function: &str, scope: &Scope, path: &str) -> JobError {
     let fields = scope.columns.iter().flat_map(|(_, schema)| schema.fields());
     let texts: Vec<String> = fields.filter(|f| f.data_type().is_string()).map(|f| format!("`{}`", f.name())).take(10).collect();
-    let error = JobError::at(path, format!("{function} takes numbers, and is given text; text are {}", texts.join(", ")));
-    error.hint("CAST it, say its type in the table's `schema`, or what stands for null there in `csv: {null: …}`")
+    let error = JobError::at(path, format!("{function} expects a number, but got a string; the string columns are {}", texts.join(", ")));
+    error.hint("cast the column, declare its type in the table's `schema`, or set its null markers with `csv: {null: …}`")
 }
 
 fn column_hint(name: &str, columns: &[&str]) -> String {
     if columns.contains(&name) {
-        return format!("a table has `{name}`, but not one that can be named here: is it in FROM, and without a name before it?");
+        return format!("a table has a column `{name}`, but it is not in scope here; check that the table is in FROM and that the qualifier is correct");
     }
     if let Some(same) = columns.iter().find(|c| c.eq_ignore_ascii_case(name)) {
         return format!("names are case-sensitive: `{same}`");
@@ -122,7 +123,8 @@ fn column_hint(name: &str, columns: &[&str]) -> String {
     format!("known columns: {}{more}", shown.join(", "))
 }
 
-/// The message of a query error as ours are written: lower case, no prefix of its kind, no full stop.
+/// Returns the message of a DataFusion error in Sheaf's style: lower case, without the error kind prefix or a final
+/// period.
 pub fn message(error: &DataFusionError) -> String {
     let text = match error.find_root() {
         DataFusionError::Plan(m) | DataFusionError::NotImplemented(m) | DataFusionError::Execution(m) => m.clone(),
@@ -132,7 +134,7 @@ pub fn message(error: &DataFusionError) -> String {
     in_our_words(&text)
 }
 
-/// The same for an error that came as text, its kind cut off.
+/// Normalizes a DataFusion error message that is available only as a string, and replaces known cryptic messages.
 pub fn in_our_words(text: &str) -> String {
     let first = text.split("\nbacktrace:").next().unwrap_or(text).trim();
     let first = ["Error during planning: ", "Schema error: ", "Arrow error: ", "sql parser error: "]
@@ -149,32 +151,32 @@ pub fn in_our_words(text: &str) -> String {
     }
     let times = first.contains("annot infer common argument type for comparison") && first.contains("Duration(");
     if times || first.contains("Only intervals with the same data type are comparable") {
-        return "a difference of times is not a number: compare it with an interval, as in `> INTERVAL '3' DAY`".to_owned();
+        return "a difference of timestamps is not a number; compare it with an interval, as in `> INTERVAL '3' DAY`".to_owned();
     }
     if first.contains("Accumulator for (Null") {
-        return "an average of nothing but NULL has no type: write avg(CAST(… AS DOUBLE))".to_owned();
+        return "the average of an untyped NULL has no type; use avg(CAST(… AS DOUBLE))".to_owned();
     }
     if first.contains("onflicting ordering requirements in aggregate functions") {
         return "these aggregates cannot have different ORDER BY in one SELECT yet: write \
-                array_to_string(array_agg(x ORDER BY …), ',') for string_agg, or compute each in a subquery of its own"
+                array_to_string(array_agg(x ORDER BY …), ',') for string_agg, or compute each in a separate subquery"
             .to_owned();
     }
     if let Some((_, found)) = first.split_once("xpected: ), found: ")
         && let Some(word) = ["UNION", "INTERSECT", "EXCEPT"].into_iter().find(|word| found.to_uppercase().starts_with(*word))
     {
-        return format!("expected: ), found: {found}; if a subquery begins with a bracket, write (SELECT * FROM ((…) {word} …))");
+        return format!("expected: ), found: {found}; if a subquery begins with a parenthesis, write (SELECT * FROM ((…) {word} …))");
     }
     let promised = first.split_once("Function '").and_then(|(_, rest)| rest.split_once("' returned value of type"));
     if let Some((function, _)) = promised {
         return format!(
-            "`{function}` of numbers with different digits is not supported yet: write CAST(… AS DECIMAL(p, s)) around each"
+            "`{function}` of decimals with different precision or scale is not supported yet; apply CAST(… AS DECIMAL(p, s)) to each argument"
         );
     }
     if let Some(text) = unfit_call(first) {
         return text;
     }
     if first == "recursion limit exceeded" {
-        return format!("more than {MAX_SQL_DEPTH} levels of parentheses and subqueries: name the inner ones in WITH");
+        return format!("more than {MAX_SQL_DEPTH} levels of parentheses and subqueries: move the inner ones into a WITH clause");
     }
     let mut chars = first.trim_end_matches('.').chars();
     match chars.next() {
@@ -186,11 +188,11 @@ pub fn in_our_words(text: &str) -> String {
     }
 }
 
-/// The engine's names of types, and those that CAST knows.
+/// DataFusion's type names, each with the SQL type name to use in a CAST.
 const CASTS: [(&str, &str); 5] =
     [("Int64", "BIGINT"), ("Float64", "DOUBLE"), ("String", "VARCHAR"), ("Timestamp", "TIMESTAMP"), ("Date", "DATE")];
 
-/// A call that fits no form of its function: what to cast, and which forms there are.
+/// Rewrites the error for a call that matches no signature, to suggest a cast and list the accepted signatures.
 fn unfit_call(text: &str) -> Option<String> {
     let (why, rest) = text.split_once(". No function matches the given name and argument types '")?;
     let (call, rest) = rest.split_once("'. You might")?;
@@ -200,13 +202,13 @@ fn unfit_call(text: &str) -> Option<String> {
     if let Some((_, own)) = why.split_once("user-defined coercion failed with: ") {
         // DataFusion reports some arguments of the wrong type as its own bug.
         let own = own.split("\nThis issue was likely caused").next().unwrap_or(own).trim_start_matches("Internal error: ");
-        return Some(format!("`{call}` does not fit: {}", in_our_words(own)));
+        return Some(format!("invalid arguments in `{call}`: {}", in_our_words(own)));
     }
     let forms: Vec<&str> = rest.split_once("Candidate functions:")?.1.trim().lines().map(str::trim).collect();
     let cast = CASTS.iter().find_map(|(theirs, ours)| {
         let (_, given) = why.split_once(&format!("requires {theirs}, but received "))?;
-        Some(format!("write CAST(… AS {ours}) around the {}", given.split_once(" (DataType")?.0))
+        Some(format!("apply CAST(… AS {ours}) to the {} argument", given.split_once(" (DataType")?.0))
     });
-    let remedy = cast.as_deref().unwrap_or("give it the arguments of one of its forms, with CAST(… AS …) where a type differs");
-    Some(format!("`{call}` does not fit: {remedy}; it takes {}", forms.join(", ")))
+    let remedy = cast.as_deref().unwrap_or("pass arguments that match one of its signatures, using CAST(… AS …) where a type differs");
+    Some(format!("invalid arguments in `{call}`: {remedy}; accepted signatures: {}", forms.join(", ")))
 }

@@ -1,6 +1,7 @@
-//! User SQL: parsed, bound, planned, held to what is supported, and rewritten so that its result depends on its inputs
-//! alone. [`plan`] is the only way from a text to a plan; views are inlined, parameters are values, the clock stands still.
-//! It never reads a row.
+//! The SQL front end: parses, binds, plans and validates user SQL, and rewrites it to be deterministic.
+//!
+//! Every user query goes through [`plan`] or one of its variants, which use DataFusion's SQL planner. Views are
+//! inlined, parameters are replaced by their values, and the current time is fixed. Planning never reads a row.
 
 pub mod at_work;
 pub mod bundles;
@@ -48,31 +49,31 @@ use sheaf_job::{ErrorKind, JobError, Param};
 use syntax::wide_table;
 pub use text::plan_expression;
 
-/// A table as SQL sees it.
+/// A base table that SQL can refer to.
 #[derive(Debug, Clone)]
 pub struct TableShape {
-    /// Name in SQL.
+    /// The table's name in SQL.
     pub name: String,
-    /// Columns.
+    /// The table's schema.
     pub schema: SchemaRef,
-    /// What reads the table; absent: it can be planned over and not read.
+    /// The provider that scans the table. With `None`, the table can be used for planning but not read.
     pub provider: Option<Arc<dyn TableProvider>>,
 }
 
-/// A table that is SQL over earlier tables and views.
+/// A view: a named SQL query over the base tables and earlier views.
 #[derive(Debug, Clone)]
 pub struct ViewText {
-    /// Name in SQL.
+    /// The view's name in SQL.
     pub name: String,
-    /// The query.
+    /// The query that defines the view.
     pub sql: String,
-    /// Its place in the job file, for errors.
+    /// The view's path in the job file, for error messages.
     pub path: String,
-    /// It takes the place of what had its name.
+    /// Whether the view replaces an earlier table or view of the same name.
     pub again: bool,
 }
 
-/// Views of a document as they are planned.
+/// Converts the views of a dataset document to the form that the planner takes.
 pub fn view_texts(views: &[crate::source::View]) -> Vec<ViewText> {
     let text = |view: &crate::source::View| ViewText {
         name: view.name.clone(),
@@ -83,41 +84,44 @@ pub fn view_texts(views: &[crate::source::View]) -> Vec<ViewText> {
     views.iter().map(text).collect()
 }
 
-/// What a query needs to be computed.
+/// Classifies a query by how it can be executed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueryShape {
-    /// It scans, filters and projects one table: every row can be computed where its file lies.
+    /// The query only scans, filters and projects one table, so each file can be processed independently.
     RowWise {
-        /// The table.
+        /// The name of the table.
         table: String,
-        /// True where a filter may drop rows.
+        /// Whether a filter may drop rows.
         filtered: bool,
     },
-    /// Anything else.
+    /// Any other query, which needs the distributed query engine.
     General,
 }
 
-/// A query that passed.
+/// A query that has been planned and validated.
 #[derive(Debug, Clone)]
 pub struct Query {
-    /// The plan as written, views inlined, made reproducible, not optimised. It may have [`bundles`].
+    /// The unoptimized logical plan, with views inlined and the determinism rules applied. It may contain [`bundles`].
     pub plan: LogicalPlan,
-    /// What it needs.
+    /// Whether the query is row-wise.
     pub shape: QueryShape,
-    /// Base tables that it reads.
+    /// The base tables that the query reads.
     pub tables: BTreeSet<String>,
-    /// True where the result depends on the pinned time.
+    /// Whether the result depends on the job's fixed current time.
     pub uses_now: bool,
-    /// Parameters of the job that it takes.
+    /// The job parameters that the query uses.
     pub params: BTreeSet<String>,
-    /// What deserves attention and stops nothing; each begins with its place.
+    /// Warnings for the user. Each starts with the path of the SQL that it concerns.
     pub warnings: Vec<String>,
 }
 
-/// Plans a query over tables and views; `path` names it in errors. A view sees the tables and the views before it. The
-/// order of a top-level ORDER BY is kept: whoever stores rows drops it with [`Query::unordered`].
+/// Plans a query over `tables` and `views`. `path` identifies the query in error messages.
 ///
-/// The plan of a wide table may have [`bundles`] in place of columns. It must go through [`bundles::expand`] before it runs.
+/// A view can read the tables and the views before it. A top-level ORDER BY is preserved; callers that store the rows
+/// remove it with [`PlannedQuery::without_ordering`].
+///
+/// The plan of a wide table may have [`bundles`] in place of columns. It must go through [`bundles::expand`] before it
+/// runs.
 pub async fn plan(
     session: &SessionContext,
     tables: &[TableShape],
@@ -130,7 +134,7 @@ pub async fn plan(
     planned(&PlanRequest { session, tables, views, sql, values, now_ns, path, any_rows: false }, true).await
 }
 
-/// The same as [`plan`], for callers that need every column in the plan by itself.
+/// Plans a query like [`plan`], but without bundles, for callers that need each column separately.
 pub(crate) async fn plan_without_bundles(
     session: &SessionContext,
     tables: &[TableShape],
@@ -143,7 +147,8 @@ pub(crate) async fn plan_without_bundles(
     planned(&PlanRequest { session, tables, views, sql, values, now_ns, path, any_rows: false }, false).await
 }
 
-/// The same for a question whose rows somebody looks at, and nothing is made of: a LIMIT at its end needs no order.
+/// Plans an ad-hoc query like [`plan`]. Its result is only displayed, so a top-level LIMIT does not require an ORDER
+/// BY.
 pub async fn plan_question(
     session: &SessionContext,
     tables: &[TableShape],
@@ -165,7 +170,7 @@ struct PlanRequest<'a> {
     values: &'a BTreeMap<String, Param>,
     now_ns: i64,
     path: &'a str,
-    /// A LIMIT at the top may take any rows.
+    /// Whether a top-level LIMIT without ORDER BY is allowed.
     any_rows: bool,
 }
 
@@ -209,10 +214,10 @@ async fn plan_in_scope(request: &PlanRequest<'_>, bundles: Option<ColumnBundles>
     Ok(Some(query))
 }
 
-/// A planned text, and how much it weighs.
+/// A planned query or view, with its number of table references.
 struct Planned {
     query: Query,
-    /// Base tables that it reads, each as often as it does.
+    /// The number of base table references, counting repeats.
     relations: u64,
 }
 
@@ -230,7 +235,7 @@ async fn plan_as_written(
     Ok((plan, seen, used))
 }
 
-/// The same, without checking the size of the plan.
+/// Does the same as [`plan_as_written`], without checking the size of the plan.
 async fn plan_of_any_size(
     scope: &Scope,
     known: &Names,
@@ -239,7 +244,7 @@ async fn plan_of_any_size(
     now_ns: i64,
     path: &str,
 ) -> Result<(LogicalPlan, text::Seen, params::Used), JobError> {
-    // Only a statement that cannot be planned otherwise has its namesakes told apart: it shows in names of columns.
+    // Aggregate name collisions are resolved only if planning fails without that, because it changes column names.
     let mut apart = false;
     let (plan, seen, used) = loop {
         let mut statement = text::parse(sql, path)?;
@@ -264,7 +269,7 @@ async fn plan_of_any_size(
     };
     read_only().verify_plan(&plan).map_err(|e| JobError::at(path, message(&e)))?;
     if plan.schema().fields().is_empty() {
-        return Err(JobError::at(path, "the SELECT has no columns").hint("write SELECT * for all of them"));
+        return Err(JobError::at(path, "the SELECT has no columns").hint("use SELECT * to select all columns"));
     }
     Ok((plan, seen, used))
 }
@@ -320,29 +325,29 @@ async fn one(
 }
 
 impl Query {
-    /// The same rows without an order of their own. Stored rows have the canonical order, and a view has none: a
-    /// top-level ORDER BY without LIMIT is dropped with a warning.
+    /// Removes a top-level ORDER BY without LIMIT, and adds a warning. Stored rows use the canonical order, and views
+    /// are unordered.
     pub fn unordered(mut self, path: &str) -> Self {
         if let Some(plan) = shape::without_order(&self.plan) {
             self.shape = shape::of(&plan);
             self.plan = plan;
-            self.warnings.push(format!("{path}: ORDER BY without LIMIT has no effect: stored rows have an order of their own"));
+            self.warnings.push(format!("{path}: ORDER BY without LIMIT has no effect: stored rows are written in a canonical order"));
         }
         self
     }
 
-    /// The one table of a row-wise query, or why it is none.
+    /// Returns the table of a row-wise query, or an error that names the first operation that is not row-wise.
     pub fn row_wise(&self, path: &str) -> Result<&str, JobError> {
         match &self.shape {
             QueryShape::RowWise { table, .. } => Ok(table),
             QueryShape::General => {
                 let error = text::unsupported(path, shape::why_general(&self.plan));
-                Err(error.hint("a query may filter rows and compute columns of one table: SELECT … FROM table WHERE …"))
+                Err(error.hint("the query may only filter rows and compute columns of one table: SELECT … FROM table WHERE …"))
             }
         }
     }
 
-    /// True where a row-wise query may drop rows.
+    /// Returns whether this is a row-wise query that may drop rows.
     pub fn filtered(&self) -> bool {
         matches!(self.shape, QueryShape::RowWise { filtered: true, .. })
     }
@@ -359,12 +364,12 @@ fn base_tables(plan: &LogicalPlan) -> Result<BTreeSet<String>, datafusion::commo
     Ok(tables)
 }
 
-/// A query for all rows of a table.
+/// Returns the SQL that selects all rows and columns of a table.
 pub fn whole_table(name: &str) -> String {
     format!("SELECT * FROM \"{}\"", name.replace('"', "\"\""))
 }
 
-/// What user SQL may be: queries only.
+/// Returns the options for user SQL, which allow only queries.
 fn read_only() -> SQLOptions {
     SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false)
 }

@@ -1,5 +1,8 @@
-//! The planner knows an aggregate by a name that has neither casts nor brackets: `sum((a + b) * c)` and `sum(a + b * c)` are
-//! namesakes, and cannot stand side by side. A FILTER that every row passes tells them apart.
+//! Resolves name collisions between different aggregate calls.
+//!
+//! DataFusion identifies an aggregate by a generated name that omits casts and parentheses. `sum((a + b) * c)` and
+//! `sum(a + b * c)` get the same name, and cannot appear in one SELECT. Adding an always-true FILTER makes the names
+//! differ.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -11,13 +14,13 @@ use super::catalog::Scope;
 use super::message;
 use super::walk::expressions;
 
-/// Whether planning may have failed for namesakes.
+/// Returns whether a planning error may have been caused by such a collision.
 pub(super) fn met(error: &DataFusionError) -> bool {
     let text = message(error);
     text.contains("duplicate unqualified field name") || text.starts_with("windows require unique expression names")
 }
 
-/// Gives all but the first of each set of namesakes a FILTER of its own. Calls that are written alike stay alike.
+/// Adds a distinct FILTER to all but the first of each set of colliding calls. Identical calls stay identical.
 pub(super) fn tell_apart(statement: &mut Statement, scope: &Scope) {
     let mut seen: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let _ = expressions(statement, |expr| {
@@ -44,7 +47,7 @@ fn takes_filter(call: &Function, scope: &Scope) -> bool {
     scope.state.aggregate_functions().contains_key(&name) && !(call.over.is_some() && not_over_windows)
 }
 
-/// A text that namesakes share.
+/// Returns a key that colliding calls share: the call without casts, parentheses, qualifiers or quotes.
 fn bare(call: &Function) -> String {
     let mut call = Expr::Function(call.clone());
     let _ = expressions(&mut call, |expr| {
@@ -61,7 +64,7 @@ fn bare(call: &Function) -> String {
     call.to_string().to_lowercase().replace('"', "")
 }
 
-/// Adds `place = place` to the FILTER of a call.
+/// Adds the always-true condition `index = index` to the FILTER of a call.
 fn mark(call: &mut Function, place: usize) {
     let number = || Box::new(Expr::value(Value::Number(place.to_string(), false)));
     let always = Box::new(Expr::BinaryOp { left: number(), op: BinaryOperator::Eq, right: number() });

@@ -1,8 +1,10 @@
-//! `first_value(abs(x) IGNORE NULLS)`: the parser takes IGNORE NULLS for a word of `abs`, where nobody looks for it.
+//! Attaches `IGNORE NULLS` to the correct function.
+//!
+//! In `first_value(abs(x) IGNORE NULLS)`, sqlparser attaches the clause to `abs`, where it has no effect.
 
 use datafusion::sql::sqlparser::ast::{Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, NullTreatment};
 
-/// Gives a function the treatment of nulls that stands at the end of its arguments.
+/// Moves a null treatment clause from the end of a call's last argument to the call itself.
 pub(super) fn outwards(expr: &mut Expr) {
     let Expr::Function(call) = expr else { return };
     if call.null_treatment.is_none()
@@ -13,7 +15,7 @@ pub(super) fn outwards(expr: &mut Expr) {
     }
 }
 
-/// Takes it from the call that an expression ends with.
+/// Removes and returns the null treatment clause of the call that `expr` ends with.
 fn at_the_end(expr: &mut Expr) -> Option<NullTreatment> {
     match expr {
         Expr::Function(Function { null_treatment, over: None, .. }) => null_treatment.take(),

@@ -1,5 +1,7 @@
-//! Parameters of a job in its SQL. `$name` becomes a typed literal *node* of the parsed statement, so a value
-//! is never read as SQL; text never goes into text.
+//! Binding of job parameters in SQL.
+//!
+//! Each `$name` placeholder is replaced by a typed literal node in the parsed statement. Values are never spliced into
+//! SQL text, which rules out SQL injection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -11,19 +13,19 @@ use sheaf_job::{JobError, Param};
 
 use crate::sql::walk::expressions;
 
-/// The parameter that holds the job's time, beside those of the job.
+/// Name of the built-in parameter that holds the job's timestamp.
 pub(crate) const NOW: &str = "now";
 
-/// What a statement took.
+/// The parameters that a statement uses.
 #[derive(Debug, Default)]
 pub(crate) struct Used {
-    /// Parameters of the job.
+    /// Names of the job parameters.
     pub(crate) names: BTreeSet<String>,
-    /// `$now` from the job's clock.
+    /// Whether the built-in `$now` is used.
     pub(crate) clock: bool,
 }
 
-/// Replaces every placeholder by its value; `path` names the SQL in errors.
+/// Replaces every placeholder with its value. `path` locates the SQL in error messages.
 pub(crate) fn bind(
     statement: &mut Statement,
     params: &BTreeMap<String, Param>,
@@ -77,7 +79,7 @@ fn literal(param: &Param) -> Result<Expr, String> {
     Ok(match param {
         Param::Bool(value) => Expr::value(Value::Boolean(*value)),
         Param::Int(value) => cast(value.to_string(), DataType::BigInt(None)),
-        // `{:?}` writes the shortest text that reads back as the same bits.
+        // `{:?}` writes the shortest string that round-trips exactly.
         Param::Float(value) => cast(format!("{value:?}"), DataType::Double(ExactNumberInfo::None)),
         Param::Text(value) => text(value),
         Param::Date(value) => {
@@ -86,7 +88,7 @@ fn literal(param: &Param) -> Result<Expr, String> {
         }
         Param::Timestamp(value) => {
             arrow::compute::kernels::cast_utils::string_to_timestamp_nanos(value)
-                .map_err(|e| format!("`{value}` is not a time: {e}"))?;
+                .map_err(|e| format!("`{value}` is not a timestamp: {e}"))?;
             cast(value.clone(), DataType::Timestamp(None, TimezoneInfo::None))
         }
     })

@@ -1,7 +1,7 @@
 //! Rejects queries that would take many minutes to plan, before the optimizer starts.
 //!
-//! DataFusion 55 takes time quadratic in the columns of a step and in the number of subqueries. Each branch of a union is a task
-//! that receives the plan of all branches, which is quadratic too. A bundle counts as one column here.
+//! DataFusion 55 takes time quadratic in the columns of a plan node and in the number of subqueries. Each branch of a
+//! union is a task that receives the plan of all branches, which is quadratic too. A bundle counts as one column here.
 
 use std::ops::ControlFlow;
 
@@ -14,9 +14,10 @@ use super::limits::MAX_COLUMNS;
 use super::message;
 use super::walk::walk;
 
-/// The sum of the squared widths of all SELECT lists, aggregates and DISTINCTs. Two steps of 10,000 columns reach it.
+/// The maximum sum of the squared widths of all SELECT lists, aggregates and DISTINCTs. Two nodes of 10,000 columns
+/// reach it.
 const MAX_SQUARED_COLUMNS: u64 = 200_000_000;
-/// The UNION operators of a query, and also its subqueries in expressions.
+/// The maximum number of UNION operators in a query, and separately of subqueries in expressions.
 const MAX_BRANCHES: usize = 500;
 
 /// Checks the SELECT lists as they are written, because building their plan is quadratic already.
@@ -69,11 +70,11 @@ impl StepWidths {
     fn check(&self, path: &str) -> Result<(), JobError> {
         let Self { widest, sum_of_squares } = *self;
         let what = if widest > MAX_COLUMNS {
-            format!("a step of the query has {widest} columns, at most {MAX_COLUMNS} are allowed")
+            format!("a node of the query plan has {widest} columns, at most {MAX_COLUMNS} are allowed")
         } else if sum_of_squares > MAX_SQUARED_COLUMNS {
             format!(
                 "the query is too wide to plan: it handles up to {widest} columns individually, and the squares of the widths of \
-                 its steps add up to {sum_of_squares}, at most {MAX_SQUARED_COLUMNS} is allowed"
+                 its plan nodes add up to {sum_of_squares}, at most {MAX_SQUARED_COLUMNS} is allowed"
             )
         } else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Which views a query reads, directly or through others: what a document of the query has to carry.
+//! View dependencies: finds the views that a query reads, directly or indirectly. They must be stored with the query.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -8,11 +8,12 @@ use datafusion::sql::sqlparser::ast::{ObjectName, VisitorMut};
 use super::walk::walk;
 use super::{ViewText, text};
 
-/// The views behind a query that has been planned, in their order. A WITH part of the same name counts as the view.
+/// Returns the views that a successfully planned query depends on, in their original order. A CTE with the name of a
+/// view counts as a use of that view.
 pub fn reached(views: &[ViewText], sql: &str) -> Vec<ViewText> {
     let mut wanted = mentioned(sql);
     let mut found = Vec::new();
-    // A view sees only those before it, so one look from the last to the first finds all.
+    // A view can read only earlier views, so a single backward pass finds them all.
     for view in views.iter().rev() {
         if wanted.remove(&view.name) {
             wanted.extend(mentioned(&view.sql));
@@ -23,7 +24,8 @@ pub fn reached(views: &[ViewText], sql: &str) -> Vec<ViewText> {
     found
 }
 
-/// Names of the tables and views in a text, as they are written: no session changes their case. None in one that does not parse, which no plan comes from.
+/// Returns the table and view names in `sql`, with their case preserved as sessions do. Returns no names if the SQL
+/// does not parse.
 fn mentioned(sql: &str) -> BTreeSet<String> {
     let mut names = Names::default();
     if let Ok(mut statement) = text::parse(sql, "") {
@@ -63,7 +65,7 @@ mod tests {
         assert_eq!(names("SELECT * FROM d"), ["a", "b", "d"]);
         assert_eq!(names("SELECT * FROM \"c\" WHERE x IN (SELECT x FROM a)"), ["a", "c"]);
         assert_eq!(names("SELECT * FROM t"), [""; 0]);
-        // Names are what is written, with quotes and without.
+        // Names are case-sensitive, with or without quotes.
         assert_eq!(names("SELECT * FROM Cheap"), ["c", "Cheap"]);
         assert_eq!(names("SELECT * FROM \"Cheap\""), ["c", "Cheap"]);
         assert_eq!(names("SELECT * FROM cheap JOIN A USING (id)"), [""; 0]);

@@ -1,11 +1,11 @@
-//! What a plan needs: row-wise over one table, or anything else, and the first reason why.
+//! Classifies a plan as row-wise over one table or general, and reports the first operation that is not row-wise.
 
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 use super::QueryShape;
 
-/// The shape of a plan.
+/// Returns the [`QueryShape`] of a plan.
 pub(super) fn of(plan: &LogicalPlan) -> QueryShape {
     let mut walk = Walk::default();
     match (walk.node(plan), walk.table) {
@@ -14,16 +14,16 @@ pub(super) fn of(plan: &LogicalPlan) -> QueryShape {
     }
 }
 
-/// The first thing in a plan that is not row-wise.
+/// Returns the name of the first operation in a plan that is not row-wise.
 pub(super) fn why_general(plan: &LogicalPlan) -> &'static str {
     Walk::default().node(plan).err().unwrap_or("this kind of query")
 }
 
-/// The plan below a top-level ORDER BY that cuts nothing off; `None` where there is none.
+/// Returns the plan without its top-level ORDER BY, or `None` if it has none or the sort has a row limit.
 pub(super) fn without_order(plan: &LogicalPlan) -> Option<LogicalPlan> {
     match plan {
         LogicalPlan::Sort(sort) if sort.fetch.is_none() => Some(sort.input.as_ref().clone()),
-        // Columns that only the order needs are projected away above it.
+        // Look through the projection that removes columns used only for sorting.
         LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) => {
             let [input] = plan.inputs()[..] else { return None };
             let input = without_order(input)?;

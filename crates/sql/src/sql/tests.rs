@@ -1,4 +1,4 @@
-//! Plans as queries of jobs get them: shapes, tables, views, limits, and what the rules leave alone.
+//! Tests of SQL planning: query shapes, tables, views, limits and the determinism rules.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::time::{Duration, Instant};
@@ -80,19 +80,19 @@ async fn errors_in_views_name_the_view() {
         ("SELECT missing FROM t", "column `missing` not found"),
         ("SELECT id FROM v", "table `v` not found"),
         ("SELECT id FROM later", "table `later` not found"),
-        ("SELECT t.id, u.id FROM t JOIN u ON t.id = u.id", "column `id` stands twice in the view"),
+        ("SELECT t.id, u.id FROM t JOIN u ON t.id = u.id", "duplicate column name `id` in the view"),
         ("SELECT id FROM t LIMIT 3", "LIMIT, OFFSET or FETCH without ORDER BY"),
         ("DROP TABLE t", "DROP is not allowed"),
         ("SELECT $other AS o FROM t", "unknown parameter"),
     ] {
         let error = planned(&[view("v", sql), view("later", "SELECT id FROM t")], "SELECT id FROM t").await.unwrap_err();
-        // Names that are not there are said to stand at a line and column of the text.
+        // Errors for unknown names include a line and column in the path.
         let place = error.path.strip_suffix("[1:8]").or_else(|| error.path.strip_suffix("[1:16]")).unwrap_or(&error.path);
         assert_eq!(place, "tables.v.sql", "{sql}");
         assert!(error.message.contains(text), "{sql}: {error}");
     }
     let twice = planned(&[view("t", "SELECT id FROM u")], "SELECT id FROM t").await.unwrap_err();
-    assert_eq!((twice.path.as_str(), twice.message.as_str()), ("tables.t.sql", "the table name stands twice"));
+    assert_eq!((twice.path.as_str(), twice.message.as_str()), ("tables.t.sql", "duplicate table name"));
 }
 
 #[tokio::test]
@@ -136,14 +136,14 @@ async fn a_window_is_ordered_by_what_is_read_and_no_more() {
 async fn wide_steps_are_counted() {
     let joined = |n: usize| format!("SELECT a0.c1 FROM wide a0{}", (1..n).map(|i| format!(", wide a{i}")).collect::<String>());
     let error = planned(&[], &joined(10)).await.unwrap_err();
-    assert_eq!(error.message, "the joins of the query have more than 50000 columns together");
+    assert_eq!(error.message, "the joins of the query have more than 50000 columns in total");
     assert!(planned(&[], &joined(9)).await.is_ok());
     let names: Vec<_> = (0..20_001).map(|i| format!("id AS i{i}")).collect();
     let error = planned(&[], &format!("SELECT {} FROM t", names.join(", "))).await.unwrap_err();
-    assert_eq!(error.message, "a step of the query has 20001 columns, at most 20000 are allowed");
+    assert_eq!(error.message, "a node of the query plan has 20001 columns, at most 20000 are allowed");
 }
 
-/// Optimises a query to a physical plan.
+/// Returns the time taken to turn a query into an optimized physical plan.
 async fn optimised(sql: &str) -> Duration {
     let session = session();
     let start = Instant::now();
@@ -185,7 +185,7 @@ async fn subqueries_that_stand_several_times_stay_within_the_limits() {
         |depth| (0..depth).fold("SELECT id FROM t".to_owned(), |inner, _| format!("SELECT id FROM t WHERE id > ANY ({inner})"));
     assert!(planned(&[], &nested(3)).await.is_ok());
     let error = planned(&[], &nested(10)).await.unwrap_err();
-    assert!(error.message.starts_with("the query has more than 4000 steps"), "{error}");
+    assert!(error.message.starts_with("the query plan has more than 4000 nodes"), "{error}");
     let error = planned(&[], &nested(25)).await.unwrap_err();
     assert!(error.message.starts_with("more than 50 levels of parentheses and subqueries"), "{error}");
 }

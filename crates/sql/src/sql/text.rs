@@ -1,5 +1,7 @@
-//! The text before it is a plan: one SELECT, not too long or deep, of not too many tables, and nothing in it that the
-//! planner would take and silently drop.
+//! Parses SQL and validates it before planning.
+//!
+//! The SQL must be a single SELECT within the limits on length, nesting and table count. It must not contain clauses
+//! that DataFusion's planner would silently ignore.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -19,20 +21,20 @@ use super::{distinct_from, elsewhere, message, nulls, rules, unsupported};
 use crate::operators::MAX_SQL_BYTES;
 use crate::{functions, operators};
 
-/// Tables that a query may read, each counted as often as it stands in the query, its views and its WITH parts.
+/// The maximum number of table references in a query, counting every use in its views and CTEs.
 pub(super) const MAX_RELATIONS: u64 = 100;
 
-/// The one SELECT of a text.
+/// Parses `sql`, which must be exactly one SELECT statement.
 pub(super) fn parse(sql: &str, path: &str) -> Result<ast::Statement, JobError> {
     if sql.len() > MAX_SQL_BYTES {
-        return Err(JobError::at(path, format!("the SQL has {} bytes, at most {MAX_SQL_BYTES} are allowed", sql.len())));
+        return Err(JobError::at(path, format!("the SQL is {} bytes long, which exceeds the limit of {MAX_SQL_BYTES} bytes", sql.len())));
     }
     operators::check(sql, path)?;
     let mut parser = distinct_from::parser(sql).map_err(|e| JobError::at(path, message(&e)))?;
     let mut statements = parser.parse_statements().map_err(|e| unreadable(sql, message(&e), path))?;
     let first = statements.pop_front().ok_or_else(|| JobError::at(path, "the SQL is empty"))?;
     if !statements.is_empty() {
-        return Err(JobError::at(path, "more than one SQL statement").hint("keep one SELECT"));
+        return Err(JobError::at(path, "more than one SQL statement").hint("use a single SELECT"));
     }
     match first {
         Statement::Statement(mut inner) if matches!(*inner, ast::Statement::Query(_)) => {
@@ -54,7 +56,8 @@ pub fn plan_expression(session: &SessionContext, sql: &str, schema: &DFSchema) -
     rules::expression_as_sql_has_it(planned, schema)
 }
 
-/// A comment as YAML and Python have it is the usual reason where there is one.
+/// Returns the error for a syntax error. If the SQL contains `#`, a YAML-style comment is the likely cause, so a hint
+/// is added.
 fn unreadable(sql: &str, message: String, path: &str) -> JobError {
     let error = JobError::at(path, message);
     match sql.contains('#') {
@@ -63,18 +66,19 @@ fn unreadable(sql: &str, message: String, path: &str) -> JobError {
     }
 }
 
-/// What a text mentions.
+/// The references that a statement contains.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
-    /// It reads the clock.
+    /// Whether the statement reads the current time.
     pub(super) clock: bool,
-    /// Views that it may read.
+    /// The views that the statement may read.
     pub(super) views: BTreeSet<String>,
-    /// Base tables that it reads, each as often as it does.
+    /// The number of base table references, counting repeats.
     pub(super) relations: u64,
 }
 
-/// Looks at the parsed statement for what the planner would take or drop silently. FETCH becomes LIMIT.
+/// Collects a statement's references, and rejects syntax that DataFusion would ignore or misinterpret. Also rewrites
+/// FETCH to LIMIT and translates functions from other dialects.
 pub(super) fn inspect(statement: &mut ast::Statement, known: &Names, path: &str) -> Result<Seen, JobError> {
     let mut visit =
         Inspect { known, clock: false, views: BTreeSet::new(), parts: BTreeMap::new(), defined: Vec::new(), open: vec![0] };
@@ -84,7 +88,7 @@ pub(super) fn inspect(statement: &mut ast::Statement, known: &Names, path: &str)
     let relations = visit.open.iter().fold(0, |sum: u64, n| sum.saturating_add(*n));
     if relations > MAX_RELATIONS {
         let error = JobError::at(path, format!("the query reads {relations} tables, at most {MAX_RELATIONS} are allowed"));
-        return Err(error.hint("views and WITH parts count each time they are named: split the job, or write one of them first"));
+        return Err(error.hint("views and WITH queries count each time they are referenced; split the job, or write one of them to files first"));
     }
     Ok(Seen { clock: visit.clock, views: visit.views, relations })
 }
@@ -93,11 +97,12 @@ struct Inspect<'a> {
     known: &'a Names,
     clock: bool,
     views: BTreeSet<String>,
-    /// Tables behind the WITH parts met so far, by name; where one name stands for several, the most.
+    /// The number of table references of each CTE seen so far, by name. If several CTEs share a name, this is the
+    /// maximum.
     parts: BTreeMap<String, u64>,
-    /// Queries that define WITH parts, by address, and the name of the part.
+    /// The address of each query that defines a CTE, with the CTE's name.
     defined: Vec<(*const ast::Query, String)>,
-    /// Tables counted in each query that is being visited.
+    /// The number of table references counted in each query that is being visited.
     open: Vec<u64>,
 }
 
@@ -189,7 +194,7 @@ impl Inspect<'_> {
     }
 }
 
-/// A clause that is parsed and then lost, or that would not end.
+/// Returns the name of a clause that DataFusion would parse and then ignore, or that might not terminate.
 fn dropped(query: &ast::Query) -> Option<&'static str> {
     let select = query.body.as_select();
     let found = [
@@ -208,7 +213,7 @@ fn dropped(query: &ast::Query) -> Option<&'static str> {
     found.into_iter().find(|(there, _)| *there).map(|(_, what)| what)
 }
 
-/// True for a set operation that counts occurrences: the planner would take it for one that does not.
+/// Returns whether `body` contains EXCEPT ALL or INTERSECT ALL. DataFusion would not preserve their duplicate counts.
 fn all_occurrences(body: &SetExpr) -> bool {
     match body {
         SetExpr::SetOperation { op, set_quantifier: SetQuantifier::All | SetQuantifier::AllByName, .. }
@@ -227,7 +232,7 @@ fn modified(group_by: &GroupByExpr) -> bool {
     }
 }
 
-/// `FETCH FIRST n ROWS ONLY` is LIMIT n in the words of the standard.
+/// Rewrites the standard `FETCH FIRST n ROWS ONLY` to `LIMIT n`.
 fn fetch_as_limit(query: &mut ast::Query) -> ControlFlow<&'static str> {
     let Some(fetch) = query.fetch.take() else { return ControlFlow::Continue(()) };
     if fetch.with_ties || fetch.percent {
@@ -243,7 +248,7 @@ fn fetch_as_limit(query: &mut ast::Query) -> ControlFlow<&'static str> {
     ControlFlow::Continue(())
 }
 
-/// An error for what cannot be done (yet).
+/// Returns the error for an unsupported feature.
 pub(super) fn unsupported(path: &str, what: &str) -> JobError {
     let verb = if what.ends_with('s') { "are" } else { "is" };
     JobError::at(path, format!("{what} {verb} not supported yet"))

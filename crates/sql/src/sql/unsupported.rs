@@ -1,5 +1,5 @@
-//! Names syntax that the parser accepts but the planner does not, and says what to write instead. DataFusion's own errors
-//! for it are dumps of the syntax tree.
+//! Detects syntax that the parser accepts but the planner does not, and suggests what to write instead. DataFusion's
+//! own errors for it are dumps of the syntax tree.
 
 use datafusion::sql::sqlparser::ast::{Expr, Select, TableFactor};
 
@@ -52,6 +52,6 @@ pub(super) fn hint(name: &str) -> &'static str {
         JSON_PATH => "read a field of a struct as `column['field']`",
         TABLESAMPLE => "for a reproducible sample of 10%, write WHERE hash_random(7, id) < 0.1",
         GROUP_BY_MODIFIER => "write GROUP BY ROLLUP (a, b) or GROUP BY CUBE (a, b)",
-        _ => "leave it out: the SQL is one SELECT over the job's tables",
+        _ => "remove it; the SQL must be a single SELECT over the job's tables",
     }
 }

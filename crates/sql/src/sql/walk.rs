@@ -1,5 +1,7 @@
-//! One walk through the grammar for all who look at SQL or change it. Compiled for each of them anew it would be half of this
-//! room's code.
+//! A type-erased traversal of the sqlparser syntax tree, shared by all visitors.
+//!
+//! sqlparser's traversal is generic over the visitor. Monomorphizing it for each one would account for half of this
+//! crate's compiled code.
 
 use std::ops::ControlFlow;
 
@@ -7,7 +9,7 @@ use datafusion::sql::sqlparser::ast::{
     Expr, ObjectName, Query, Select, Statement, TableFactor, ValueWithSpan, VisitMut, VisitorMut,
 };
 
-/// Shows a visitor a piece of SQL: each node before and after what is in it.
+/// Visits every node of `sql`, calling the visitor before and after the node's children.
 pub(crate) fn walk<V: VisitorMut>(sql: &mut impl VisitMut, visitor: &mut V) -> ControlFlow<V::Break> {
     let mut keeps = Keeps { visitor, broken: None };
     let _ = sql.visit(&mut Any(&mut keeps));
@@ -17,7 +19,7 @@ pub(crate) fn walk<V: VisitorMut>(sql: &mut impl VisitMut, visitor: &mut V) -> C
     }
 }
 
-/// Shows every expression, inner ones first.
+/// Calls `visit` on every expression, innermost first.
 pub(crate) fn expressions<B>(sql: &mut impl VisitMut, look: impl FnMut(&mut Expr) -> ControlFlow<B>) -> ControlFlow<B> {
     struct Each<F>(F);
 
@@ -32,13 +34,13 @@ pub(crate) fn expressions<B>(sql: &mut impl VisitMut, look: impl FnMut(&mut Expr
     walk(sql, &mut Each(look))
 }
 
-/// Keeps what its visitor ended with.
+/// Adapts a visitor to `Break = ()` by storing its break value.
 struct Keeps<'a, V: VisitorMut> {
     visitor: &'a mut V,
     broken: Option<V::Break>,
 }
 
-/// Any visitor: the only one that the grammar knows.
+/// A type-erased visitor. It is the only type for which sqlparser's traversal is instantiated.
 struct Any<'a>(&'a mut dyn VisitorMut<Break = ()>);
 
 macro_rules! hooks {

@@ -13,23 +13,23 @@ use super::unsigned::UnsignedConnector;
 
 pub(super) static KIND: Kind = Kind { scheme: "az", also: &["azure", "abfs", "abfss", "wasb", "wasbs"], is_web: false, open };
 
-/// How a container is reached.
+/// The connection settings of a container.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Settings {
-    /// Storage account; absent: AZURE_STORAGE_ACCOUNT where the environment is asked.
+    /// The storage account. If it is not set and `credentials` is, it comes from `AZURE_STORAGE_ACCOUNT`.
     account: Option<String>,
     access_key: Option<String>,
     /// A shared access signature, as the portal shows it.
     sas_token: Option<String>,
     credentials: Option<Credentials>,
-    /// URL of the account's service; absent: Azure.
+    /// The URL of the account's blob service. The default is Azure's public endpoint.
     endpoint: Option<String>,
     /// Allows an `http://` endpoint.
     allow_http: bool,
 }
 
-/// Variables that Azure's tools and libraries read, and what each is.
+/// The environment variables that Azure's tools and libraries read, with the option that each sets.
 const VARIABLES: [(&str, AzureConfigKey); 10] = [
     ("AZURE_STORAGE_KEY", AzureConfigKey::AccessKey),
     ("AZURE_STORAGE_ACCOUNT_KEY", AzureConfigKey::AccessKey),
@@ -43,10 +43,11 @@ const VARIABLES: [(&str, AzureConfigKey); 10] = [
     ("AZURE_MSI_ENDPOINT", AzureConfigKey::MsiEndpoint),
 ];
 
-/// So many of them are secrets: with none of these, the library would ask for the identity of the machine.
+/// The number of leading entries of [`AZURE_ENV_VARS`] that are secrets. If none is set, object_store would request the
+/// machine's managed identity.
 const SECRETS: usize = 6;
 
-/// So many of them are keys of a storage account.
+/// The number of leading entries of [`AZURE_ENV_VARS`] that are account keys or SAS tokens.
 const KEYS: usize = 4;
 
 /// Converts Hadoop's `CONTAINER@ACCOUNT.dfs.core.windows.net` to `CONTAINER.ACCOUNT`. Neither name can contain a dot.
@@ -65,7 +66,7 @@ fn open(place: &str, access: &Access, environment: Environment<'_>) -> Opened {
         return Err(format!("the location names the account `{located}`, but `account` is `{set}`; remove the setting"));
     }
     let account = in_location.map(str::to_owned).or(settings.account).or_else(|| named().filter(|_| asked));
-    let account = account.ok_or("say the storage account: `account`, or AZURE_STORAGE_ACCOUNT in the environment")?;
+    let account = account.ok_or("the storage account is not set; set `account`, or AZURE_STORAGE_ACCOUNT in the environment")?;
     let mut builder = MicrosoftAzureBuilder::new()
         .with_container_name(container)
         .with_account(account)
@@ -80,7 +81,7 @@ fn open(place: &str, access: &Access, environment: Environment<'_>) -> Opened {
         (Some(key), None, None) => builder.with_access_key(key),
         (None, Some(token), None) => builder.with_config(AzureConfigKey::SasKey, token),
         (None, None, Some(credentials)) if credentials == Credentials::Role || is_secret_set => {
-            // The keys of an account are nobody's role.
+            // `credentials: role` ignores account keys and SAS tokens.
             let first = if credentials == Credentials::Role { KEYS } else { 0 };
             for (name, key) in VARIABLES.into_iter().skip(first) {
                 if let Some(value) = environment(name) {
@@ -89,14 +90,14 @@ fn open(place: &str, access: &Access, environment: Environment<'_>) -> Opened {
             }
             builder
         }
-        // Left to itself the library would ask for an identity.
+        // Without explicit credentials, object_store would request a managed identity.
         (None, None, _) => {
             let none = StaticCredentialProvider::new(AzureCredential::BearerToken(String::new()));
             let remedy = "set AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN, or give the container `credentials: role` in \
                           SHEAF_STORES to use the machine's managed identity";
             builder.with_credentials(Arc::new(none)).with_skip_signature(true).with_http_connector(UnsignedConnector { remedy })
         }
-        _ => return Err("`access_key`, `sas_token` and `credentials` are three ways to say one thing; keep one".to_owned()),
+        _ => return Err("`access_key`, `sas_token` and `credentials` are mutually exclusive; set only one".to_owned()),
     };
     Ok(Arc::new(builder.build().map_err(|e| e.to_string())?))
 }
@@ -108,7 +109,7 @@ mod tests {
 
     use super::*;
 
-    /// The store as it names itself. It is only built: no request is made.
+    /// Builds a store and returns its display name. No request is made.
     fn opened(settings: Value) -> Result<String, String> {
         let environment = |name: &str| (name == "AZURE_STORAGE_ACCOUNT").then(|| "theirs".to_owned());
         let access: Access = serde_json::from_value(settings).unwrap();
@@ -126,9 +127,9 @@ mod tests {
             assert!(opened(settings).unwrap().contains(account));
         }
         for (settings, said) in [
-            (json!({}), "say the storage account"),
+            (json!({}), "the storage account is not set"),
             (json!({"acount": "mine"}), "unknown field `acount`"),
-            (json!({"account": "mine", "access_key": "a2V5", "sas_token": "sig=x"}), "keep one"),
+            (json!({"account": "mine", "access_key": "a2V5", "sas_token": "sig=x"}), "mutually exclusive"),
         ] {
             assert!(opened(settings).unwrap_err().contains(said), "{said}");
         }

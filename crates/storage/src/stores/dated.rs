@@ -1,4 +1,4 @@
-//! Objects with their sizes and times, for who waits for new ones or removes old ones.
+//! Object listings with sizes and modification times, for detecting new objects and removing old ones.
 
 use futures::TryStreamExt as _;
 use object_store::ObjectStoreExt as _;
@@ -6,19 +6,19 @@ use object_store::ObjectStoreExt as _;
 use super::{Stores, locate};
 use crate::error::DataError;
 
-/// An object of a store.
+/// The name, size and modification time of an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dated {
-    /// Its path below the folder that was listed.
+    /// The path relative to the directory that was listed.
     pub name: String,
-    /// Its size.
+    /// The size in bytes.
     pub bytes: u64,
-    /// When it was written, ms since 1970 UTC by the store's clock.
+    /// The modification time in milliseconds since the Unix epoch, by the store's clock.
     pub written_ms: i64,
 }
 
 impl Stores {
-    /// All objects below a folder, by name; empty where there is no such folder.
+    /// Lists all objects under a directory, sorted by name. A missing directory is empty.
     pub async fn list_dated(&self, folder: &str) -> Result<Vec<Dated>, DataError> {
         let (store, path) = self.resolve(folder)?;
         let root = locate(folder, &path);
@@ -32,7 +32,7 @@ impl Stores {
         Ok(found)
     }
 
-    /// When an object was written, ms since 1970 UTC; `None` where there is none.
+    /// Returns the modification time of an object in milliseconds since the Unix epoch, or `None` if it does not exist.
     pub async fn written_ms(&self, location: &str) -> Result<Option<i64>, DataError> {
         let (store, path) = self.resolve(location)?;
         match store.head(&path).await {

@@ -1,4 +1,4 @@
-//! Google Cloud Storage.
+//! Google Cloud Storage: builds the `object_store` client for a `gs://` bucket.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use super::unsigned::UnsignedConnector;
 
 pub(super) static KIND: Kind = Kind { scheme: "gs", also: &["gcs"], is_web: false, open };
 
-/// How a bucket is reached.
+/// The connection settings of a bucket.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Settings {
-    /// File with the key of a service account, or what `gcloud auth application-default login` writes.
+    /// A service account key file, or the file that `gcloud auth application-default login` writes.
     key_file: Option<String>,
     credentials: Option<Credentials>,
-    /// URL of the service; absent: Google.
+    /// The URL of the service. The default is Google's public endpoint.
     endpoint: Option<String>,
     /// Allows an `http://` endpoint.
     allow_http: bool,
@@ -38,7 +38,7 @@ fn open(bucket: &str, access: &Access, environment: Environment<'_>) -> Opened {
         builder = builder.with_base_url(endpoint);
     }
     let key = match (settings.key_file, settings.credentials) {
-        (Some(_), Some(_)) => return Err("`key_file` and `credentials` are two ways to say one thing; keep one".to_owned()),
+        (Some(_), Some(_)) => return Err("`key_file` and `credentials` are mutually exclusive; set only one".to_owned()),
         (Some(file), None) => Some(file),
         (None, Some(Credentials::Environment)) => usual_file(environment),
         (None, _) => None,
@@ -49,7 +49,7 @@ fn open(bucket: &str, access: &Access, environment: Environment<'_>) -> Opened {
             None => builder.with_application_credentials(file),
         },
         (None, Some(Credentials::Role)) => builder,
-        // Without a word about them the library would look for credentials by itself.
+        // Without explicit credentials, object_store would search for some by itself.
         (None, _) => {
             let none = StaticCredentialProvider::new(GcpCredential { bearer: String::new() });
             let remedy = "set GOOGLE_APPLICATION_CREDENTIALS, or give the bucket `credentials: role` in SHEAF_STORES to use the \
@@ -60,7 +60,8 @@ fn open(bucket: &str, access: &Access, environment: Environment<'_>) -> Opened {
     Ok(Arc::new(builder.build().map_err(|e| e.to_string())?))
 }
 
-/// Where Google's tools keep the credentials of applications.
+/// Returns the file of the Application Default Credentials: the one in `GOOGLE_APPLICATION_CREDENTIALS`, or else the
+/// one that gcloud writes.
 fn usual_file(environment: Environment<'_>) -> Option<String> {
     let usual = || {
         let file = Path::new(&environment("HOME")?).join(".config/gcloud/application_default_credentials.json");

@@ -1,4 +1,4 @@
-//! The kinds of object stores. A new one is a file, its line in [`ALL`] and nothing else.
+//! Object store backends and their shared settings. To add a backend, write one module and list it in [`BACKENDS`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,72 +12,75 @@ use serde_json::Value;
 
 use super::{azure, gcs, s3, web};
 
-/// A kind of object store, known by the scheme of its locations.
+/// An object store backend, which is selected by the URL scheme of a location.
 pub(super) struct Kind {
     /// The scheme of canonical locations.
     pub(super) scheme: &'static str,
-    /// Other schemes that people write for it.
+    /// Other URL schemes that are accepted for it.
     pub(super) also: &'static [&'static str],
-    /// Locations are URLs as browsers know them; there is nothing but files that can be read.
+    /// Whether it is a plain web server: locations are percent-encoded URLs, and files can be read but not listed or
+    /// written.
     pub(super) is_web: bool,
     /// Opens a bucket, container or server by its name.
     pub(super) open: fn(place: &str, access: &Access, environment: Environment<'_>) -> Opened,
 }
 
-/// A store, or what is wrong with its settings.
+/// A store, or a message that explains why its settings are invalid.
 pub(super) type Opened = Result<Arc<dyn ObjectStore>, String>;
 
-/// All kinds.
+/// All backends.
 pub(super) static ALL: [&Kind; 5] = [&s3::KIND, &gcs::KIND, &azure::KIND, &web::HTTPS, &web::HTTP];
 
-/// The kind that a scheme stands for.
+/// Returns the backend for a URL scheme.
 pub(super) fn of(scheme: &str) -> Option<&'static Kind> {
     ALL.iter().copied().find(|kind| kind.scheme == scheme || kind.also.contains(&scheme))
 }
 
-/// Variables of the process.
+/// A function that looks up an environment variable.
 pub(super) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Settings of the access to a store; which there are is for its kind to say.
+/// The connection settings and credentials of a store. Each backend defines its own keys.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Access(BTreeMap<String, Value>);
 
 impl fmt::Debug for Access {
-    /// Names alone: values may be secrets.
+    /// Shows only the keys, because the values may be secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.0.keys()).finish()
     }
 }
 
 impl Access {
-    /// Whatever the environment of the process holds for this kind of store.
+    /// Returns settings that take the credentials from the environment.
     pub(super) fn of_environment() -> Self {
         Self(BTreeMap::from([("credentials".to_owned(), Value::from("environment"))]))
     }
 
-    /// The settings as a kind knows them; unknown ones are refused by name.
+    /// Deserializes the settings into a backend's type. The error for an unknown key names it.
     pub(super) fn read<T: DeserializeOwned>(&self) -> Result<T, String> {
         serde_json::from_value(Value::Object(self.0.clone().into_iter().collect())).map_err(|e| e.to_string())
     }
 }
 
-/// Where the credentials of a cloud come from that do not stand in the settings. Without any, requests are not signed.
+/// The source of credentials that are not given in the settings. Without credentials, requests are unsigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Credentials {
-    /// Variables of the process and the files of the cloud's own tools, as those find them.
+    /// Environment variables and the configuration files of the cloud provider's tools.
     Environment,
-    /// The role of this machine or container: its cloud is asked. Nobody is asked unless this is said.
+    /// The role of this machine or container, from the cloud's metadata service. The instance metadata service is never
+    /// queried without this setting.
     Role,
 }
 
-/// How requests are made again that failed for a while.
+/// Returns the retry policy for transient failures.
 pub(super) fn retry() -> RetryConfig {
     RetryConfig { max_retries: 8, retry_timeout: Duration::from_secs(180), ..RetryConfig::default() }
 }
 
-/// What all clients have in common; how long they wait is for [`super::patience`] to say.
+/// Returns the HTTP options of all backends. The request timeout is disabled because [`super::idle_timeout`] replaces
+/// it.
 pub(super) fn client(allow_http: bool) -> ClientOptions {
     ClientOptions::new().with_allow_http(allow_http).with_timeout_disabled()
 }

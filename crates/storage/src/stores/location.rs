@@ -1,4 +1,4 @@
-//! How object stores are named: `SCHEME://PLACE/PATH`. Everything else is a path of this machine.
+//! Object store URLs: parses and canonicalizes `SCHEME://BUCKET/PATH`. Any other location is a local path.
 
 use object_store::path::Path;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
@@ -7,24 +7,24 @@ use url::{Position, Url};
 use super::azure;
 use super::kinds::{self, Kind};
 
-/// An object's place in a store that is no folder of this machine.
+/// A parsed location in a remote store.
 pub(super) struct Remote {
     pub(super) kind: &'static Kind,
-    /// Canonical scheme and place, without a slash at the end: `s3://bucket`.
+    /// The canonical scheme and bucket, without a trailing slash: `s3://bucket`.
     pub(super) root: String,
     pub(super) path: Path,
 }
 
-/// What a URL of a web server does not hold as it is.
+/// The characters that are percent-encoded in an HTTP URL.
 const ESCAPED: &AsciiSet =
     &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'<').add(b'>').add(b'?').add(b'`').add(b'{').add(b'}');
 
-/// True for locations in an object store; all others are paths and `file://` URLs.
+/// Returns whether a location is in a remote store. All others are local paths or `file://` URLs.
 pub fn is_remote(location: &str) -> bool {
     location.split_once("://").is_some_and(|(scheme, _)| scheme != "file")
 }
 
-/// Reads the location of an object; segments of its path must be plain: `.`, `..` and empty ones are refused.
+/// Parses a remote location. Path segments that are empty, `.` or `..` are rejected.
 pub(super) fn parse(location: &str) -> Result<Remote, String> {
     let (scheme, rest) = location.split_once("://").ok_or("not a URL")?;
     let kind = kinds::of(scheme).ok_or_else(|| {
@@ -39,22 +39,22 @@ pub(super) fn parse(location: &str) -> Result<Remote, String> {
     let place = converted.as_deref().unwrap_or(place);
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
     if place.is_empty() || !place.chars().all(plain) {
-        return Err(format!("`{place}` is not the name of a bucket; write {}://BUCKET/PATH", kind.scheme));
+        return Err(format!("`{place}` is not a valid bucket name; expected {}://BUCKET/PATH", kind.scheme));
     }
     let path = Path::parse(key).map_err(|e| e.to_string())?;
     Ok(Remote { kind, root: format!("{}://{place}", kind.scheme), path })
 }
 
-/// A web server's address is a URL, with escapes and a port.
+/// Parses an HTTP or HTTPS URL, which may have percent-escapes and a port.
 fn web(kind: &'static Kind, location: &str) -> Result<Remote, String> {
     let url = Url::parse(location).map_err(|e| e.to_string())?;
     if !url.username().is_empty() || url.password().is_some() {
-        return Err("a location names no user; access stands in SHEAF_STORES".to_owned());
+        return Err("a URL must not contain a user name or password; configure credentials in SHEAF_STORES".to_owned());
     }
     if url.query().is_some() || url.fragment().is_some() {
-        return Err("a web address with a `?` or `#` is not read; download the file, or name it without".to_owned());
+        return Err("URLs with a `?` or `#` are not supported; remove the query string or fragment, or download the file".to_owned());
     }
-    // A URL is resolved as it is read, which would hide where it leads.
+    // URL parsing removes `.` and `..` segments, so they must be detected in the original string.
     if location.split('/').any(|segment| matches!(segment, "." | "..")) {
         return Err("`..` is not allowed".to_owned());
     }
@@ -62,12 +62,13 @@ fn web(kind: &'static Kind, location: &str) -> Result<Remote, String> {
     Ok(Remote { kind, root: url[..Position::BeforePath].to_owned(), path })
 }
 
-/// Canonical scheme and place of an object's location, without a slash at the end; nothing for paths of this machine.
+/// Returns the canonical scheme and bucket of a location, without a trailing slash. Returns `None` for a local or
+/// invalid location.
 pub fn root(location: &str) -> Option<String> {
     is_remote(location).then(|| parse(location).ok()).flatten().map(|remote| remote.root)
 }
 
-/// Canonical location of a path in the store that `like` resolved to.
+/// Returns the canonical location of `path` in the same store as the location `sibling`.
 pub fn locate(like: &str, path: &Path) -> String {
     match root(like) {
         Some(root) if kinds::of(root.split(':').next().unwrap_or_default()).is_some_and(|kind| kind.is_web) => {
@@ -100,7 +101,7 @@ mod tests {
             ("http://127.0.0.1:8000/100%25/ü.csv", "http://127.0.0.1:8000/100%25/%C3%BC.csv"),
         ] {
             assert_eq!(canonical(given).unwrap(), expected);
-            assert_eq!(canonical(expected).unwrap(), expected, "canonical once more");
+            assert_eq!(canonical(expected).unwrap(), expected, "canonicalization is idempotent");
         }
     }
 
@@ -108,9 +109,9 @@ mod tests {
     fn what_is_no_location_is_refused_with_the_reason() {
         for (given, expected) in [
             ("hdfs://n/x", "hdfs:// is not supported; use a path, file://, s3://"),
-            ("s3:///x", "is not the name of a bucket"),
-            ("s3://me@bucket/x", "is not the name of a bucket"),
-            ("https://me:secret@host/x", "names no user"),
+            ("s3:///x", "is not a valid bucket name"),
+            ("s3://me@bucket/x", "is not a valid bucket name"),
+            ("https://me:secret@host/x", "must not contain a user name"),
             ("https://host/x.csv?token=1", "with a `?`"),
             ("https://host/a/../b", "`..` is not allowed"),
         ] {

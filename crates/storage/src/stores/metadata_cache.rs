@@ -18,7 +18,7 @@ const ENTRY_BYTES: usize = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ContentKey(pub(crate) [u8; 32]);
 
-/// The cache.
+/// A size-limited cache with pseudorandom eviction, keyed by file contents.
 pub struct MetadataCache<T: ?Sized> {
     limit: usize,
     entries: Mutex<CacheEntries<T>>,

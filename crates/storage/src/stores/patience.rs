@@ -1,5 +1,7 @@
-//! How long an answer is waited for: as long as bytes move. A limit for a whole request, as HTTP clients have it, would be
-//! too short for a large object on a slow line, and too long for a server that is gone.
+//! Idle timeouts for HTTP requests to object stores: a request fails only when no data arrives for some time.
+//!
+//! A timeout for the whole request, which HTTP clients usually have, would be too short for a large object on a slow
+//! connection and too long for a server that is down.
 
 use std::fmt;
 use std::pin::Pin;
@@ -16,13 +18,14 @@ use object_store::client::{
 };
 use tokio::time::{Instant, Sleep, sleep};
 
-/// How long nothing may come.
+/// The maximum time to wait for the response headers or for the next chunk of the body.
 pub(super) const SILENCE: Duration = Duration::from_secs(30);
 
-/// Bytes a second that are sent at least.
+/// The lowest expected upload rate. The wait for a response is extended by the time that the request body takes at this
+/// rate.
 const SLOWEST: u64 = 50_000;
 
-/// Makes clients that are patient.
+/// An HTTP connector whose clients have an idle timeout.
 #[derive(Debug)]
 pub(super) struct Patient;
 
@@ -32,7 +35,7 @@ impl HttpConnector for Patient {
     }
 }
 
-/// A client whose requests end when nothing moves any more.
+/// An HTTP client whose requests fail when they make no progress.
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) client: HttpClient,
@@ -50,13 +53,13 @@ impl HttpService for Waiting {
     }
 }
 
-/// Nothing came for this long.
+/// The error for a request that received no data for this long.
 #[derive(Debug)]
 struct Silent(Duration);
 
 impl fmt::Display for Silent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the server has not answered for {} s", self.0.as_secs())
+        write!(f, "request timed out: no data from the server for {} s", self.0.as_secs())
     }
 }
 
@@ -66,11 +69,11 @@ fn silent(waited: Duration) -> HttpError {
     HttpError::new(HttpErrorKind::Timeout, Silent(waited))
 }
 
-/// An answer whose pieces must follow each other.
+/// A response body that fails if the next chunk does not arrive in time.
 struct Watched {
     body: HttpResponseBody,
     silence: Duration,
-    /// Whether somebody waits for a piece; who reads may take his time between two of them.
+    /// Whether the consumer is waiting for a chunk. The time that it spends between reads does not count as idle.
     waiting: bool,
     until: Pin<Box<Sleep>>,
 }
@@ -106,7 +109,7 @@ impl Body for Watched {
 mod tests {
     use super::*;
 
-    /// Takes its time to answer, then sends pieces with pauses.
+    /// A mock server that responds after a delay and then sends chunks with pauses between them.
     #[derive(Debug, Clone, Copy)]
     struct Slow {
         first: Duration,
@@ -152,10 +155,10 @@ mod tests {
         const NONE: Duration = Duration::ZERO;
         let ms = Duration::from_millis;
         let long = Slow { first: NONE, pieces: 150, pause: ms(20) };
-        assert_eq!(ask(ms(2000), long, 0, NONE).await.unwrap(), 150, "all of it takes longer than any silence may");
+        assert_eq!(ask(ms(2000), long, 0, NONE).await.unwrap(), 150, "a download may take longer than the idle timeout");
         let sending = Slow { first: ms(300), pieces: 1, pause: NONE };
-        assert_eq!(ask(ms(10), sending, 50_000_000, NONE).await.unwrap(), 1, "what is sent takes time");
-        assert_eq!(ask(ms(1000), Slow { first: NONE, ..sending }, 0, ms(1500)).await.unwrap(), 1, "who reads takes his");
+        assert_eq!(ask(ms(10), sending, 50_000_000, NONE).await.unwrap(), 1, "a large upload extends the timeout");
+        assert_eq!(ask(ms(1000), Slow { first: NONE, ..sending }, 0, ms(1500)).await.unwrap(), 1, "a slow consumer does not time out");
         for never in [Slow { first: Duration::MAX, ..sending }, Slow { first: NONE, pieces: 1, pause: Duration::MAX }] {
             assert_eq!(ask(ms(50), never, 0, NONE).await.unwrap_err().kind(), HttpErrorKind::Timeout);
         }

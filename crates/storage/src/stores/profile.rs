@@ -1,5 +1,5 @@
-//! Profiles of the AWS tools: `~/.aws/credentials` and `~/.aws/config`. The files are looked at again while a process runs,
-//! since tools that log people in put new keys there.
+//! AWS profiles from `~/.aws/credentials` and `~/.aws/config`. The files are reread periodically, because login tools
+//! write new keys to them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use object_store::aws::AwsCredential;
 
 use super::kinds::Environment;
 
-/// How long keys are taken to be those of the file.
+/// The time for which keys are cached before the files are read again.
 const FRESH: Duration = Duration::from_secs(60);
 
 /// Entries that make the AWS tools obtain credentials in a way that Sheaf does not support.
@@ -27,7 +27,7 @@ pub(super) struct Profile {
     pub(super) endpoint: Option<String>,
 }
 
-/// The keys of a profile, as its files have them.
+/// A credential provider that reads the keys of a profile from its files.
 #[derive(Debug)]
 pub(super) struct Keys {
     name: String,
@@ -44,7 +44,7 @@ pub(super) fn find(name: Option<&str>, environment: Environment<'_>) -> Result<P
     let wanted = named.clone().unwrap_or_else(|| "default".to_owned());
     let entries = read(&files, &wanted);
     if let Some(name) = named.filter(|_| entries.is_empty()) {
-        return Err(format!("there is no profile `{name}` in {} or {}", files[0].display(), files[1].display()));
+        return Err(format!("AWS profile `{name}` not found in {} or {}", files[0].display(), files[1].display()));
     }
     let (region, endpoint) = (entries.get("region").cloned(), entries.get("endpoint_url").cloned());
     let has_credentials = entries.keys().any(|key| key.starts_with("aws_") || INDIRECT_CREDENTIALS.contains(&key.as_str()));
@@ -54,11 +54,11 @@ pub(super) fn find(name: Option<&str>, environment: Environment<'_>) -> Result<P
     Ok(Profile { keys, region, endpoint })
 }
 
-/// Entries of a profile in both files, the first file's before the second's.
+/// Returns the entries of a profile in both files. The first file takes precedence.
 fn read(files: &[PathBuf; 2], name: &str) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     for file in files {
-        // A file that is not there has no profiles.
+        // A missing or unreadable file has no profiles.
         let text = std::fs::read_to_string(file).unwrap_or_default();
         let mut within = false;
         for line in text.lines() {
@@ -78,8 +78,7 @@ fn keys(name: &str, entries: &BTreeMap<String, String>) -> Result<AwsCredential,
     match (entry("aws_access_key_id"), entry("aws_secret_access_key")) {
         (Some(key_id), Some(secret_key)) => Ok(AwsCredential { key_id, secret_key, token: entry("aws_session_token") }),
         _ => Err(format!(
-            "profile `{name}` has no keys of its own; `aws configure export-credentials --profile {name} --format env` prints those \
-             that it leads to: set them, and say `credentials: environment`"
+            "AWS profile `{name}` has no access keys; run `aws configure export-credentials --profile {name} --format env`, set the variables that it prints, and use `credentials: environment`"
         )),
     }
 }
@@ -91,7 +90,7 @@ impl CredentialProvider for Keys {
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if last.0.elapsed() > FRESH {
-            // Keys that were taken away meanwhile: the old ones serve until the store refuses them.
+            // If the keys were removed from the files, keep using the old ones until the store rejects them.
             let now = keys(&self.name, &read(&self.files, &self.name)).map_or_else(|_| Arc::clone(&last.1), Arc::new);
             *last = (Instant::now(), now);
         }
@@ -133,8 +132,8 @@ mod tests {
         assert_eq!(work.keys.unwrap().unwrap().get_credential().await.unwrap().token.as_deref(), Some("t"));
         assert_eq!((work.region.as_deref(), work.endpoint.as_deref()), (Some("us-west-2"), Some("http://127.0.0.1:9000")));
         assert!(of(Some("sso"), None).unwrap().keys.unwrap_err().contains("export-credentials --profile sso"));
-        assert!(of(Some("none"), None).unwrap_err().contains("no profile `none`"));
-        // Logged in again: new keys.
+        assert!(of(Some("none"), None).unwrap_err().contains("profile `none` not found"));
+        // A new login writes new keys.
         std::fs::write(aws.join("credentials"), credentials.replace("one", "new")).unwrap();
         default_keys.last.lock().unwrap().0 -= FRESH * 2;
         assert_eq!(default_keys.get_credential().await.unwrap().key_id, "new");

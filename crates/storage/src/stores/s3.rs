@@ -1,4 +1,5 @@
-//! Amazon S3 and what speaks its language.
+//! Amazon S3 and S3-compatible stores: builds the `object_store` client for an `s3://` bucket and selects its
+//! credentials.
 
 use std::sync::Arc;
 
@@ -13,28 +14,28 @@ use super::unsigned::UnsignedConnector;
 
 pub(super) static KIND: Kind = Kind { scheme: "s3", also: &["s3a", "s3n"], is_web: false, open };
 
-/// How a bucket is reached.
+/// The connection settings of a bucket.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Settings {
-    /// URL of the service; absent: AWS.
+    /// The URL of the service. The default is AWS.
     endpoint: Option<String>,
-    /// Region; absent: what the environment or the profile says, else us-east-1.
+    /// The region. The default comes from the environment or the profile if credentials do, and is otherwise us-east-1.
     region: Option<String>,
     access_key: Option<String>,
     secret_key: Option<String>,
-    /// Goes with temporary keys.
+    /// The session token for temporary keys.
     session_token: Option<String>,
     credentials: Option<Credentials>,
-    /// A profile of the AWS tools.
+    /// The name of a profile in the AWS configuration files.
     profile: Option<String>,
-    /// `https://BUCKET.HOST/` in place of `https://HOST/BUCKET/`.
+    /// Uses virtual-hosted URLs (`https://BUCKET.HOST/`) instead of path-style URLs (`https://HOST/BUCKET/`).
     virtual_hosted: bool,
     /// Allows an `http://` endpoint.
     allow_http: bool,
 }
 
-/// What the AWS tools take a role from.
+/// The environment variables that configure role credentials.
 const OF_ROLES: [&str; 9] = [
     "AWS_ROLE_ARN",
     "AWS_ROLE_SESSION_NAME",
@@ -57,22 +58,22 @@ fn builder(bucket: &str, settings: Settings, environment: Environment<'_>) -> Re
     let (mut region, mut endpoint, mut allow_http) = (settings.region, settings.endpoint, settings.allow_http);
     builder = match (settings.access_key, settings.secret_key, settings.credentials, settings.profile) {
         (Some(key), Some(secret), None, None) => keys(builder, key, secret, settings.session_token),
-        (Some(_), None, ..) | (None, Some(_), ..) => return Err("access_key and secret_key belong together".to_owned()),
-        (Some(_), ..) => return Err("keys, `credentials` and `profile` are three ways to say one thing; keep one".to_owned()),
+        (Some(_), None, ..) | (None, Some(_), ..) => return Err("`access_key` and `secret_key` must be set together".to_owned()),
+        (Some(_), ..) => return Err("access keys, `credentials` and `profile` are mutually exclusive; set only one".to_owned()),
         (None, None, ..) if settings.session_token.is_some() => {
-            return Err("session_token goes with access_key and secret_key".to_owned());
+            return Err("`session_token` requires `access_key` and `secret_key`".to_owned());
         }
         (None, None, Some(Credentials::Role), None) => {
             region = region.or_else(|| region_of(environment));
             use_role(builder, environment)
         }
         (None, None, Some(Credentials::Role), Some(_)) => {
-            return Err("`profile` and `credentials: role` are two ways to say one thing; keep one".to_owned());
+            return Err("`profile` and `credentials: role` are mutually exclusive; set only one".to_owned());
         }
         (None, None, None, None) => use_no_credentials(builder),
         (None, None, Some(Credentials::Environment), None) if environment("AWS_ACCESS_KEY_ID").is_some() => {
             let key = environment("AWS_ACCESS_KEY_ID").unwrap_or_default();
-            let secret = environment("AWS_SECRET_ACCESS_KEY").ok_or("AWS_ACCESS_KEY_ID is set, AWS_SECRET_ACCESS_KEY is not")?;
+            let secret = environment("AWS_SECRET_ACCESS_KEY").ok_or("AWS_ACCESS_KEY_ID is set, but AWS_SECRET_ACCESS_KEY is not")?;
             region = region.or_else(|| region_of(environment));
             endpoint = endpoint.or_else(|| endpoint_of(environment));
             allow_http |= is_on(environment("AWS_ALLOW_HTTP"));
@@ -165,7 +166,7 @@ fn is_on(value: Option<String>) -> bool {
     value.is_some_and(|value| matches!(value.to_ascii_lowercase().as_str(), "1" | "true" | "on" | "yes"))
 }
 
-/// The endpoint with the bucket before its host, unless it is there already.
+/// Prepends the bucket to the endpoint's host, unless it is already there.
 fn hosted(endpoint: &str, bucket: &str) -> String {
     match endpoint.split_once("://") {
         Some((scheme, host)) if !host.starts_with(&format!("{bucket}.")) => format!("{scheme}://{bucket}.{host}"),
@@ -180,7 +181,7 @@ mod tests {
 
     use super::*;
 
-    /// What a client would be told, for the settings and the variables of a process.
+    /// Returns the client configuration that results from the given settings and environment variables.
     fn told(settings: serde_json::Value, variables: &[(&str, &str)]) -> Result<[Option<String>; 6], String> {
         let environment = |name: &str| variables.iter().find(|(n, _)| *n == name).map(|(_, value)| (*value).to_owned());
         let builder = builder("b", serde_json::from_value(settings).unwrap(), &environment)?;
@@ -201,13 +202,13 @@ mod tests {
 
     #[test]
     fn credentials_come_from_where_the_settings_say() {
-        // No profile of whoever runs the tests.
+        // Ignore the AWS profiles of the user who runs the tests.
         let nowhere = [("AWS_SHARED_CREDENTIALS_FILE", "/nowhere"), ("AWS_CONFIG_FILE", "/nowhere")];
         let shell =
             [("AWS_ACCESS_KEY_ID", "env"), ("AWS_SECRET_ACCESS_KEY", "s"), ("AWS_SESSION_TOKEN", "t"), ("AWS_REGION", "r")];
         let given = json!({"access_key": "k", "secret_key": "s", "session_token": "t", "endpoint": "https://h"});
         assert_eq!(told(given, &shell), some(["k", "t", "us-east-1", "https://h", "false", ""]));
-        assert_eq!(told(json!({}), &shell), some(["", "", "us-east-1", "", "true", ""]), "nothing is taken unasked");
+        assert_eq!(told(json!({}), &shell), some(["", "", "us-east-1", "", "true", ""]), "the environment is ignored by default");
         assert_eq!(told(json!({"credentials": "environment"}), &shell), some(["env", "t", "r", "", "false", ""]));
         assert_eq!(told(json!({"credentials": "environment"}), &nowhere), some(["", "", "us-east-1", "", "true", ""]));
         let pod = [("AWS_WEB_IDENTITY_TOKEN_FILE", "/token"), ("AWS_ROLE_ARN", "arn"), ("AWS_ACCESS_KEY_ID", "env")];
@@ -221,10 +222,10 @@ mod tests {
     #[test]
     fn what_does_not_go_together_is_refused() {
         for (settings, expected) in [
-            (json!({"access_key": "k"}), "belong together"),
-            (json!({"access_key": "k", "secret_key": "s", "credentials": "role"}), "keep one"),
-            (json!({"session_token": "t"}), "goes with access_key"),
-            (json!({"profile": "p", "credentials": "role"}), "keep one"),
+            (json!({"access_key": "k"}), "must be set together"),
+            (json!({"access_key": "k", "secret_key": "s", "credentials": "role"}), "mutually exclusive"),
+            (json!({"session_token": "t"}), "requires `access_key`"),
+            (json!({"profile": "p", "credentials": "role"}), "mutually exclusive"),
         ] {
             let refused = told(settings, &[]).unwrap_err();
             assert!(refused.contains(expected), "{refused}");

@@ -1,4 +1,5 @@
-//! Unsigned requests. If a store denies one, the error says that no credentials were found and how to provide them.
+//! Anonymous access to object stores. If a store denies an unsigned request, the error explains that no credentials
+//! were found and how to provide them.
 
 use async_trait::async_trait;
 use object_store::ClientOptions;

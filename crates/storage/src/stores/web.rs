@@ -1,4 +1,4 @@
-//! Files of web servers, read as they are published: no folder is listed, nothing is written.
+//! Read-only HTTP and HTTPS store for files on web servers. Directories cannot be listed.
 
 use std::fmt;
 use std::ops::Range;
@@ -22,7 +22,7 @@ use super::patience::{SILENCE, Waiting};
 pub(super) static HTTPS: Kind = Kind { scheme: "https", also: &[], is_web: true, open: encrypted };
 pub(super) static HTTP: Kind = Kind { scheme: "http", also: &[], is_web: true, open: plain };
 
-/// How a server is reached.
+/// The connection settings of a web server.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Settings {
@@ -55,7 +55,8 @@ fn open(scheme: &str, server: &str, access: &Access) -> Opened {
     Ok(Arc::new(Published(store.map_err(|e| e.to_string())?)))
 }
 
-/// Makes clients that follow no server to another one: what may be read was said for this one.
+/// An HTTP connector whose clients follow only same-origin redirects, because the allow list covers only the configured
+/// server.
 #[derive(Debug)]
 struct Staying;
 
@@ -83,7 +84,7 @@ impl HttpConnector for Staying {
 
 const MOST_REDIRECTS: usize = 10;
 
-/// Says where a server sends its readers, if it is not followed.
+/// An HTTP client that turns a redirect that was not followed into an error with its target.
 #[derive(Debug)]
 struct Told(HttpClient);
 
@@ -101,21 +102,21 @@ impl HttpService for Told {
     }
 }
 
-/// A server sent its reader away.
+/// The error for a redirect that was not followed, with its target URL.
 #[derive(Debug)]
 struct Elsewhere(String);
 
 impl fmt::Display for Elsewhere {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // What stands behind the `?` of such an address is often a key.
+        // The query string is omitted because it often contains a credential.
         let address = self.0.split('?').next().unwrap_or_default();
-        write!(f, "the file lies elsewhere, at {address}: name it there, and allow that")
+        write!(f, "the server redirects to {address}; use that URL instead, and add it to the allowed locations")
     }
 }
 
 impl std::error::Error for Elsewhere {}
 
-/// What a web server has, and no more.
+/// An object store that only reads files from a web server.
 #[derive(Debug)]
 struct Published(HttpStore);
 
@@ -129,17 +130,17 @@ fn refused<T>(reason: &str) -> Result<T> {
     Err(Error::NotSupported { source: reason.into() })
 }
 
-const READ_ONLY: &str = "a web server is only read";
-const NO_FOLDERS: &str = "a web server lists no folders: name each file";
+const READ_ONLY: &str = "HTTP and HTTPS locations are read-only";
+const NO_FOLDERS: &str = "directories on a web server cannot be listed; give the URL of a file";
 
 #[async_trait]
 impl ObjectStore for Published {
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         let part = options.range.is_some();
         match self.0.get_opts(location, options).await {
-            // The library has no other name for it.
+            // object_store has no public error variant for this, so the message is matched.
             Err(error) if part && error.to_string().contains("non-partial response") => {
-                refused("this web server gives no parts of files: download the file, and name the copy")
+                refused("this web server does not support range requests; download the file and use the local copy")
             }
             result => result,
         }

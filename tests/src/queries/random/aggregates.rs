@@ -1,10 +1,10 @@
-//! GROUP BY in all its forms, and aggregates with DISTINCT, FILTER and an order.
+//! Generates `GROUP BY` in all its forms, and aggregates with `DISTINCT`, `FILTER` and `ORDER BY`.
 
 use super::kinds::Kind::{self, Bool, Date, Decimal, Float, Int, Text, Time};
 use super::piece::{Dialect, Piece, Sort};
 use super::{Atom, Maker, Scope};
 
-/// What an aggregate gives, its text, what it takes. All are exact, and none depends on the order of rows.
+/// Aggregates as (result type, template, argument types). All are exact and independent of the row order.
 pub(super) const AGGREGATES: &[(Kind, &str, &[Kind])] = &[
     (Int, "count(*)", &[]),
     (Int, "count({})", &[Int]),
@@ -28,7 +28,7 @@ pub(super) const AGGREGATES: &[(Kind, &str, &[Kind])] = &[
     (Bool, "bool_or({})", &[Bool]),
 ];
 
-/// Those that are no window functions.
+/// Aggregates that are not used as window functions.
 const GROUPED: &[(Kind, &str, &[Kind])] = &[
     (Int, "count(DISTINCT {})", &[Int]),
     (Int, "count(DISTINCT {})", &[Text]),
@@ -36,18 +36,19 @@ const GROUPED: &[(Kind, &str, &[Kind])] = &[
     (Float, "median({})", &[Float]),
 ];
 
-/// How keys become groups; the last two columns tell whether rows of several groupings come out, and the least keys.
+/// Weighted `GROUP BY` forms as (template, whether it uses grouping sets, minimum number of keys).
 const GROUPINGS: &[(u64, (&str, bool, usize))] = &[
     (12, (" GROUP BY {}", false, 1)),
     (1, (" GROUP BY ROLLUP ({})", true, 1)),
     (1, (" GROUP BY CUBE ({})", true, 1)),
     (1, (" GROUP BY GROUPING SETS (({}), ())", true, 1)),
-    // Twice the same set is two groups, but one for DuckDB where nothing is aggregated.
+    // Duplicate grouping sets are left out, because DuckDB merges them when the query has no aggregate.
     (1, (" GROUP BY GROUPING SETS (())", true, 0)),
 ];
 
 impl Maker {
-    /// A GROUP BY with its HAVING, and what can be read behind it: keys, and aggregates of the kinds that are wanted.
+    /// Generates `GROUP BY` and `HAVING` clauses. Also returns the scope after grouping: the keys and one aggregate for
+    /// each type in `wanted`.
     pub(super) fn group(&mut self, scope: &Scope, wanted: &[Kind]) -> (Piece, Scope) {
         let (template, several, least) = self.choose(GROUPINGS);
         let count = if least == 0 || self.rng.chance(250) { 0 } else { 1 + self.rng.below(2) };
@@ -60,7 +61,7 @@ impl Maker {
         };
         let mut order: Vec<String> = keys.iter().map(|key| key.piece.print(Dialect::DataFusion)).collect();
         if several {
-            // A key that is null is not the same as one that takes no part.
+            // `grouping()` distinguishes a null key from a key that is not part of the grouping set.
             order.extend(order.clone().iter().map(|key| format!("grouping({key})")));
         }
         let fresh = keys.len();
@@ -76,7 +77,8 @@ impl Maker {
         (Piece::form(Sort::Clause, "{}{}", [clause, having]), grouped)
     }
 
-    /// A key of groups; its text stays as it is, since SELECT has to say the same.
+    /// Generates a grouping key. It is a single text fragment that the minimizer leaves intact, because the select list
+    /// must repeat it exactly.
     fn key(&mut self, scope: &Scope) -> Atom {
         let kind = self.kind_of(scope);
         let atoms: Vec<&Atom> = scope.of(kind).collect();
@@ -89,7 +91,7 @@ impl Maker {
         Atom { piece: Piece::text(Sort::Value(kind), text), kind, alone: false }
     }
 
-    /// An aggregate of a kind.
+    /// Generates an aggregate with the given result type.
     pub(super) fn aggregate(&mut self, scope: &Scope, kind: Kind) -> Atom {
         let all: Vec<_> = AGGREGATES.iter().chain(GROUPED).filter(|(gives, ..)| *gives == kind).collect();
         let (_, template, takes) = all[self.rng.below(all.len() as u64) as usize];
@@ -105,7 +107,7 @@ impl Maker {
         Atom { piece, kind, alone: false }
     }
 
-    /// FILTER, now and then.
+    /// Sometimes generates a `FILTER` clause.
     pub(super) fn filter(&mut self, scope: &Scope) -> Piece {
         if !self.rng.chance(200) {
             return Piece::nothing();

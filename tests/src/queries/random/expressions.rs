@@ -1,11 +1,11 @@
-//! Expressions: templates by what they give and take. To have one more is to add a line.
+//! Generates scalar expressions from typed templates. Add a line to a table to cover another expression.
 
 use super::kinds::Kind::{self, Bool, Date, Decimal, Float, Int, Text, Time};
 use super::piece::{Piece, Sort};
 use super::{Atom, Maker, Scope};
 
-/// What an expression gives, its text, what it takes. Whole numbers stay small, floats quarters, so that every engine
-/// computes them exactly.
+/// Expressions as (result type, template, argument types). Integers stay small and floats are multiples of 0.25, so
+/// that every engine computes them exactly.
 const FORMS: &[(Kind, &str, &[Kind])] = &[
     (Int, "({} + {})", &[Int, Int]),
     (Int, "({} - {})", &[Int, Int]),
@@ -42,10 +42,10 @@ const FORMS: &[(Kind, &str, &[Kind])] = &[
     (Bool, "(({} - {}) <= INTERVAL '36' HOUR)", &[Time, Time]),
 ];
 
-/// Expressions that give what they take.
+/// Functions whose result has the type of their arguments, as (template, number of arguments).
 const SAME: &[(&str, usize)] = &[("coalesce({}, {})", 2), ("nullif({}, {})", 2), ("greatest({}, {})", 2), ("least({}, {})", 2)];
 
-/// Comparisons of two values of one kind.
+/// Weighted comparisons of two values of the same type.
 const COMPARISONS: &[(u64, &str)] = &[
     (1, "({} = {})"),
     (3, "({} <> {})"),
@@ -57,7 +57,7 @@ const COMPARISONS: &[(u64, &str)] = &[
     (1, "({} IS NOT DISTINCT FROM {})"),
 ];
 
-/// Conditions on values of one kind.
+/// Weighted predicates over values of the same type, as (template, number of operands).
 const TESTS: &[(u64, (&str, usize))] = &[
     (1, ("({} IS NULL)", 1)),
     (4, ("({} IS NOT NULL)", 1)),
@@ -67,7 +67,7 @@ const TESTS: &[(u64, (&str, usize))] = &[
 ];
 
 impl Maker {
-    /// An expression of a kind, as deep as is said.
+    /// Generates an expression of the given type, nested at most `depth` levels deep.
     pub(super) fn value(&mut self, scope: &Scope, kind: Kind, depth: u32) -> Piece {
         if depth == 0 || self.rng.chance(500) {
             return self.leaf(scope, kind);
@@ -84,12 +84,12 @@ impl Maker {
         Piece::form(Sort::Value(kind), template, parts)
     }
 
-    /// What can be read as it is, else a constant.
+    /// Returns a term of the scope or, occasionally, a constant.
     pub(super) fn leaf(&mut self, scope: &Scope, kind: Kind) -> Piece {
         if self.rng.chance(80) { kind.constant(&mut self.rng) } else { self.read(scope, kind) }
     }
 
-    /// Something that depends on the row, if there is any of that kind.
+    /// Returns a term of the given type, usually a preferred one. Returns a constant if the scope has no such term.
     pub(super) fn read(&mut self, scope: &Scope, kind: Kind) -> Piece {
         let atoms: Vec<&Atom> = scope.of(kind).collect();
         let fresh: Vec<&Atom> = scope.atoms[scope.fresh..].iter().filter(|atom| atom.kind == kind).collect();
@@ -107,7 +107,7 @@ impl Maker {
         Piece::form(Sort::Value(kind), template, parts)
     }
 
-    /// A condition that looks at values.
+    /// Generates a predicate over a term of the scope.
     pub(super) fn condition(&mut self, scope: &Scope, depth: u32) -> Piece {
         let kind = self.kind_of(scope);
         if self.rng.chance(650) {
@@ -125,7 +125,7 @@ impl Maker {
         Piece::form(Sort::Value(Bool), template, std::iter::once(first).chain(others))
     }
 
-    /// A comparison of a value here with one there.
+    /// Generates a comparison between a term of `left` and a term of `right`.
     pub(super) fn comparison(&mut self, here: &Scope, there: &Scope, templates: &'static [&'static str]) -> Piece {
         let shared: Vec<Kind> = there.atoms.iter().map(|atom| atom.kind).filter(|kind| here.of(*kind).next().is_some()).collect();
         let kind = self.rng.pick(&shared).unwrap_or(Int);
@@ -133,13 +133,13 @@ impl Maker {
         Piece::form(Sort::Value(Bool), template, [self.read(here, kind), self.read(there, kind)])
     }
 
-    /// The kind of something that can be read.
+    /// Returns the type of a random term of the scope.
     pub(super) fn kind_of(&mut self, scope: &Scope) -> Kind {
         let at = self.rng.below(scope.atoms.len() as u64) as usize;
         scope.atoms.get(at).map_or(Int, |atom| atom.kind)
     }
 }
 
-/// Comparisons that a join cannot take for equal keys.
+/// Comparisons that cannot serve as equi-join conditions.
 pub(super) const RANGES: &[&str] =
     &["({} < {})", "({} <= {})", "({} > {})", "({} >= {})", "({} <> {})", "({} IS DISTINCT FROM {})"];

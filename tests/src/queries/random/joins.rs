@@ -1,14 +1,15 @@
-//! What stands behind FROM: tables, subqueries, and joins of every kind, by equal keys, by other conditions, by both.
+//! Generates the `FROM` clause: tables, subqueries and joins of every type, with equi-join conditions, other conditions
+//! or both.
 
 use super::expressions::RANGES;
 use super::kinds::Kind;
 use super::piece::{Piece, Sort};
 use super::{Atom, Maker, Scope};
 
-/// Rows that a join may have at most: more show nothing else, and take long.
+/// The maximum number of rows of a join. Larger joins are slow and find no additional bugs.
 const MOST_ROWS: u64 = 40_000;
 
-/// What becomes of the rows of the two sides.
+/// The type of a join.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Join {
     Inner,
@@ -33,7 +34,7 @@ impl Join {
 }
 
 impl Maker {
-    /// Everything behind FROM.
+    /// Generates the body of a `FROM` clause, with one to three relations.
     pub(super) fn from(&mut self) -> (Piece, Scope) {
         let count = self.choose(&[(5, 1), (5, 2), (1, 3)]);
         let mut joined = self.source(MOST_ROWS);
@@ -44,7 +45,7 @@ impl Maker {
         joined
     }
 
-    /// One table or subquery of so many rows at most.
+    /// Generates a table, CTE reference or subquery with at most `max_rows` rows.
     fn source(&mut self, most: u64) -> (Piece, Scope) {
         let common: Vec<usize> = (0..self.common.len()).filter(|at| self.common[*at].rows <= most).collect();
         if let Some(at) = self.rng.pick(&common)
@@ -65,11 +66,11 @@ impl Maker {
         self.table(most)
     }
 
-    /// One table of so many rows at most, under a name of its own.
+    /// Picks a table with at most `max_rows` rows, or at most 10 if that is more, and gives it an alias.
     pub(super) fn table(&mut self, most: u64) -> (Piece, Scope) {
         let fitting: Vec<usize> = (0..self.tables.len()).filter(|at| self.tables[*at].rows() <= most.max(10)).collect();
         let two = [0, 1].map(|_| self.rng.pick(&fitting).unwrap_or(0));
-        // Small tables show little, and one without rows nothing: they come less often.
+        // Prefer the larger candidate, because small and empty tables find fewer bugs.
         let larger = two.into_iter().max_by_key(|at| self.tables[*at].rows()).unwrap_or(0);
         let table = self.tables[if self.rng.chance(750) { larger } else { two[0] }].clone();
         let name = self.name();
@@ -109,7 +110,7 @@ impl Maker {
         (piece, scope)
     }
 
-    /// Keys that are equal, other conditions, or both.
+    /// Generates an `ON` condition from equalities, other predicates or both.
     fn on(&mut self, left: &Scope, right: &Scope) -> Piece {
         let keys = self.choose(&[(6, 1), (3, 0), (1, 2)]);
         let mut conditions: Vec<Piece> = (0..keys).map(|_| self.equal(left, right)).collect();
@@ -124,7 +125,7 @@ impl Maker {
         Piece::list(if or { " OR " } else { " AND " }, conditions)
     }
 
-    /// An equality of two keys: of `k` most of the time.
+    /// Generates an equality between the two scopes, usually on the key column `k`.
     pub(super) fn equal(&mut self, left: &Scope, right: &Scope) -> Piece {
         let key = |scope: &Scope| scope.of(Kind::Int).find(|atom| is_key(atom)).cloned();
         let kind = Sort::Value(Kind::Bool);
@@ -134,7 +135,7 @@ impl Maker {
         }
     }
 
-    /// A join by columns of one name, which there is once behind it.
+    /// Generates a `USING` or `NATURAL` join, whose join columns appear only once in the output.
     fn join_using(&mut self, join: Join, left: (Piece, Scope), right: (Piece, Scope), shared: &[&'static str]) -> (Piece, Scope) {
         let natural = left.1.alone == right.1.alone && shared.len() == 2 && self.rng.chance(250);
         let names = if natural || self.rng.chance(200) { shared.to_vec() } else { vec![shared[0]] };
@@ -154,7 +155,7 @@ impl Maker {
             let kind = if *name == "k" { Kind::Int } else { Kind::Text };
             Atom { piece: Piece::text(Sort::Value(kind), *name), kind, alone: true }
         }));
-        // What a join by name is about is the column of that name.
+        // In half of the cases, prefer the merged join columns, which are what this join type tests.
         scope.fresh = if self.rng.chance(500) { fresh } else { 0 };
         (piece, Scope { alone: names, ..scope })
     }
@@ -165,7 +166,7 @@ fn is_key(atom: &Atom) -> bool {
     text.ends_with(".k") || text.ends_with(".g")
 }
 
-/// What can be read of a subquery: all its columns settle the place of a row.
+/// Returns the scope of a subquery. Its rows are ordered by all of its columns together.
 fn subquery(name: &str, kinds: &[Kind], rows: u64) -> Scope {
     let columns: Vec<String> = (0..kinds.len()).map(|at| format!("{name}.c{at}")).collect();
     let atom = |(column, kind): (&String, &Kind)| Atom {
@@ -177,14 +178,14 @@ fn subquery(name: &str, kinds: &[Kind], rows: u64) -> Scope {
 }
 
 impl Scope {
-    /// Without names that do not say which of two tables is meant.
+    /// Removes the unqualified column names, which are ambiguous between two tables.
     fn told_apart(mut self) -> Self {
         self.atoms.retain(|atom| !atom.alone);
         self
     }
 }
 
-/// What can be read of two sides.
+/// Returns the scope of a join of two relations.
 pub(super) fn both(left: Scope, right: Scope) -> Scope {
     let clash = left.tables && right.tables;
     let (left, right) = if clash { (left.told_apart(), right.told_apart()) } else { (left, right) };

@@ -1,32 +1,32 @@
-//! Kinds of values that both engines compute alike, and constants of them.
+//! The SQL types on which DataFusion and DuckDB agree, and random constants of those types.
 
 use super::piece::{Piece, Sort};
 use crate::simulation::rng::Rng;
 
-/// What an expression gives.
+/// The type of a generated expression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Kind {
-    /// Whole numbers.
+    /// Integers.
     Int,
-    /// Numbers of three decimals.
+    /// Decimals with a scale of 3.
     Decimal,
-    /// Floats that are whole quarters: their sums are exact in any order.
+    /// Floats that are multiples of 0.25, so that their sums are exact in any order.
     Float,
-    /// Text.
+    /// Strings.
     Text,
-    /// Days.
+    /// Dates.
     Date,
-    /// Times without a zone.
+    /// Timestamps without a time zone.
     Time,
-    /// Truth values.
+    /// Booleans.
     Bool,
 }
 
 impl Kind {
-    /// Every kind.
+    /// All types.
     pub const ALL: [Kind; 7] = [Kind::Int, Kind::Decimal, Kind::Float, Kind::Text, Kind::Date, Kind::Time, Kind::Bool];
 
-    /// The name that a CAST gives it.
+    /// Returns the name of the type in a `CAST`.
     pub fn sql(self) -> &'static str {
         match self {
             Kind::Int => "BIGINT",
@@ -39,7 +39,7 @@ impl Kind {
         }
     }
 
-    /// The simplest constant.
+    /// Returns the simplest constant of this type.
     pub fn some(self) -> Piece {
         let text = match self {
             Kind::Int => "1",
@@ -53,7 +53,7 @@ impl Kind {
         Piece::text(Sort::Value(self), text)
     }
 
-    /// Any constant, now and then null.
+    /// Returns a random constant, which is occasionally null.
     pub(super) fn constant(self, rng: &mut Rng) -> Piece {
         if rng.chance(60) {
             return Piece::text(Sort::Value(self), format!("CAST(NULL AS {})", self.sql()));
@@ -71,7 +71,7 @@ impl Kind {
     }
 }
 
-/// Texts that rows and constants have.
+/// The strings that occur in rows and constants.
 pub(super) const WORDS: [&str; 8] = ["a", "b", "ab", "B", "", "a b", "zz", "%"];
 
 fn whole(rng: &mut Rng) -> i64 {

@@ -1,8 +1,11 @@
-//! Random statements from a seed: each with exactly one right answer in any engine, so that whoever answers otherwise is
-//! wrong. Statement N of a seed is the same for ever, whatever was asked before it.
+//! Seeded random SQL query generator.
 //!
-//! What an expression may read is a [`Scope`]: the columns of FROM; behind a GROUP BY its keys and aggregates; then windows
-//! over these. One maker of expressions serves them all, and a file adds one kind of clause.
+//! Every statement has exactly one correct result in any SQL engine, so a different result is a bug. A statement
+//! depends only on the seed and its number, not on the statements before it.
+//!
+//! A [`Scope`] lists what an expression may refer to: the columns of `FROM`, or the keys and aggregates after a `GROUP
+//! BY`, plus any window functions over those. One expression generator serves all scopes, and each submodule adds one
+//! kind of clause.
 
 mod aggregates;
 mod expressions;
@@ -26,23 +29,23 @@ use tables::Table;
 
 use crate::simulation::rng::Rng;
 
-/// Statements over the same tables.
+/// The number of consecutive statements that share the same tables.
 pub const GROUP: u64 = 50;
 
-/// Statements from this number on follow the patterns of `patterns.rs`; earlier ones combine clauses freely.
+/// Statements from this number on follow the templates in `patterns.rs`. Earlier ones combine clauses freely.
 pub const FIRST_PATTERN: u64 = 1_000_000;
 
-/// The seed of the tables that a statement reads.
+/// Returns the seed of the tables that a statement reads.
 pub fn group(seed: u64, number: u64) -> u64 {
     Rng::new(seed, &format!("group {}", number / GROUP)).next()
 }
 
-/// Writes the tables that a statement reads, each into a folder of its name.
+/// Writes the tables that a statement reads, each into its own subdirectory.
 pub fn write_tables(folder: &Path, seed: u64, number: u64) {
     rows::write(folder, group(seed, number));
 }
 
-/// Statement `number` of a seed.
+/// Generates statement `number` of a seed.
 pub fn statement(seed: u64, number: u64) -> Piece {
     let tables = tables::of(group(seed, number));
     let rng = Rng::new(seed, &format!("statement {number}"));
@@ -50,25 +53,25 @@ pub fn statement(seed: u64, number: u64) -> Piece {
     if number >= FIRST_PATTERN {
         return maker.pattern();
     }
-    // Chance of its own: the others stay what they were.
+    // Use a separate random stream, so that this choice does not change the other statements.
     if Rng::new(seed, &format!("star {number}")).chance(15) { maker.star() } else { maker.statement() }
 }
 
-/// Makes one statement.
+/// The state for generating one statement.
 struct Maker {
     rng: Rng,
     tables: Vec<Table>,
-    /// Names given so far.
+    /// The number of aliases generated so far.
     names: u32,
-    /// Lists of columns so far.
+    /// The number of select lists generated so far.
     lists: u64,
-    /// Queries that may still be put into others.
+    /// The number of nested queries that may still be added.
     queries: u32,
-    /// Queries of WITH.
+    /// The common table expressions (CTEs) of the `WITH` clause.
     common: Vec<Common>,
 }
 
-/// A query of WITH.
+/// A common table expression, with its column types and an upper bound on its row count.
 #[derive(Debug, Clone)]
 struct Common {
     name: String,
@@ -76,31 +79,33 @@ struct Common {
     rows: u64,
 }
 
-/// What an expression may read.
+/// The columns, aggregates and window functions that an expression may refer to.
 #[derive(Debug, Clone, Default)]
 struct Scope {
     atoms: Vec<Atom>,
-    /// From this one on they are what the statement is about: aggregates, windows.
+    /// The index of the first preferred term. Expressions mostly use the terms from here on, such as aggregates and
+    /// window functions.
     fresh: usize,
-    /// Expressions that together settle the place of every row, but for rows that are the same in every column.
+    /// Expressions that together order all rows, except for rows that are equal in every column.
     order: Vec<String>,
-    /// Whether several rows may be the same in every column: of two window functions it is open then which values stand
-    /// beside each other.
+    /// Whether the input may have duplicate rows. If so, only one window function is used, because the pairing of the
+    /// values of two would be nondeterministic.
     twins: bool,
-    /// Rows at most.
+    /// An upper bound on the number of rows.
     rows: u64,
-    /// Names of columns that say which one is meant without a table before them.
+    /// The column names that are unambiguous without a table qualifier.
     alone: Vec<&'static str>,
-    /// Whether there is a table here, not only subqueries: tables have columns of the same names.
+    /// Whether the scope includes a base table rather than only subqueries. All base tables share the column names `k`
+    /// and `g`.
     tables: bool,
 }
 
-/// The smallest thing that can be read: a column, an aggregate, a window function.
+/// A leaf of an expression: a column, an aggregate or a window function.
 #[derive(Debug, Clone)]
 struct Atom {
     piece: Piece,
     kind: Kind,
-    /// Whether the name would mean another column in a subquery.
+    /// Whether this is an unqualified column name, which would refer to a different column inside a subquery.
     alone: bool,
 }
 
@@ -111,21 +116,21 @@ impl Scope {
 }
 
 impl Maker {
-    /// A name that nothing else has, at any place in the alphabet.
+    /// Returns a new unique alias. Its first letter is random, so that aliases sort in any order.
     fn name(&mut self) -> String {
         self.names += 1;
         let letter = char::from(b'a' + self.rng.below(26) as u8);
         format!("{letter}{}", self.names)
     }
 
-    /// Whether one more query may be put into the statement, in so many of a thousand cases.
+    /// Decides whether to add a nested query, with probability `per_mille / 1000` while the budget lasts.
     fn nests(&mut self, per_mille: u64) -> bool {
         let nests = self.queries > 0 && self.rng.chance(per_mille);
         self.queries -= u32::from(nests);
         nests
     }
 
-    /// One of several, each as often as its weight says.
+    /// Picks one of the choices, with a probability proportional to its weight.
     fn choose<T: Copy>(&mut self, choices: &[(u64, T)]) -> T {
         let mut at = self.rng.below(choices.iter().map(|(weight, _)| weight).sum());
         for (weight, choice) in choices {

@@ -1,11 +1,13 @@
-//! Query patterns of feature engineering that the general generator does not produce. Each pattern has a fixed outline
-//! with random tables, expressions and clauses. The patterns with subqueries are in `subquery_patterns`.
+//! Query patterns from feature engineering that the general generator does not produce.
+//!
+//! Each pattern is a fixed template with random tables, expressions and clauses. The patterns with subqueries are in
+//! `subquery_patterns`.
 
 use super::kinds::Kind::{self, Bool, Date, Decimal, Float, Int, Text, Time};
 use super::piece::{Piece, Sort};
 use super::{Atom, Maker, Scope};
 
-/// Returns a piece from a template in which each `$` stands for one of `pieces`.
+/// Builds a fragment from a template in which each `$` is replaced by one of `pieces`.
 pub(super) fn fill(sort: Sort, template: &str, pieces: impl IntoIterator<Item = Piece>) -> Piece {
     Piece::form(sort, &template.replace('$', "{}"), pieces)
 }
@@ -31,7 +33,7 @@ impl Maker {
         }
     }
 
-    /// Returns one of several texts.
+    /// Picks one of several strings.
     pub(super) fn one_of(&mut self, texts: &[&'static str]) -> &'static str {
         texts[self.rng.below(texts.len() as u64) as usize]
     }
@@ -44,7 +46,8 @@ impl Maker {
         (table.name, scope_of(table.columns().into_iter().map(|(column, kind)| (format!("{prefix}{column}"), kind))))
     }
 
-    /// Reads rows in which a key that was unique is repeated, by `unnest` or by a join and a finer GROUP BY.
+    /// Generates a query over rows in which a formerly unique key is repeated, by `unnest` or by a join and a finer
+    /// `GROUP BY`.
     fn repeated_keys(&mut self) -> Piece {
         let ((t, scope), (u, _)) = (self.table_with_prefix(""), self.table_with_prefix(""));
         let rows = match self.rng.below(7) {
@@ -79,7 +82,7 @@ impl Maker {
         fill(Sort::Query, &format!("WITH grid AS ({rows}) {reader}"), [value])
     }
 
-    /// Aggregates over a RANGE frame of dates or times.
+    /// Generates an aggregate over a `RANGE` frame of dates or timestamps.
     fn range_frame(&mut self) -> Piece {
         let (t, scope) = self.table_with_prefix("");
         let kind = if self.rng.chance(650) { Date } else { Time };

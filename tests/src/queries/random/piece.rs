@@ -1,40 +1,42 @@
-//! A statement as a tree of pieces: text with places for smaller pieces. Whoever makes one needs no type for each clause,
-//! and whoever looks for the smallest statement that still goes wrong can cut any of them, without knowing SQL.
+//! A SQL statement as a tree of text fragments.
+//!
+//! A fragment is text with slots for smaller fragments. The generator therefore needs no syntax tree type for each
+//! clause, and the minimizer can shrink any fragment without understanding SQL.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
 use super::kinds::Kind;
 
-/// What a piece may be replaced by: another one of its sort.
+/// The syntactic category of a fragment. The minimizer may replace a fragment with a descendant of the same category.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sort {
     /// An expression.
     Value(Kind),
     /// A whole query.
     Query,
-    /// What stands behind FROM: a table, a subquery, a join.
+    /// A relation in a `FROM` clause: a table, a subquery or a join.
     Source,
-    /// The ORDER BY that settles the place of every row.
+    /// An `ORDER BY` clause that fully determines the row order.
     Order,
-    /// A clause that has nothing like it.
+    /// Any other text. It is never replaced with a descendant.
     Clause,
 }
 
-/// Who reads the text.
+/// The SQL dialect in which a statement is printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
-    /// The cluster, and the plain query engine.
+    /// The dialect of Sheaf and of stock DataFusion.
     DataFusion,
-    /// The other judge.
+    /// The dialect of DuckDB.
     DuckDb,
 }
 
-/// A part of a statement.
+/// A statement or a part of one.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Piece {
     sort: Sort,
-    /// Whether the statement can do without it.
+    /// Whether the minimizer may remove this fragment.
     spare: bool,
     parts: Vec<Part>,
 }
@@ -42,14 +44,14 @@ pub struct Piece {
 #[derive(Debug, Clone, PartialEq)]
 enum Part {
     Text(Cow<'static, str>),
-    /// What the two say differently.
+    /// Text that differs between the dialects.
     Either {
         datafusion: &'static str,
         duckdb: &'static str,
     },
     One(Piece),
-    /// Pieces between which a text stands, one at least. Of lists with one number only the same places can be cut together:
-    /// the columns of a UNION.
+    /// One or more fragments joined by a separator. Lists with the same `columns` ID, such as the select lists of a
+    /// `UNION`, always lose the same position together.
     Many {
         between: &'static str,
         items: Vec<Piece>,
@@ -58,57 +60,57 @@ enum Part {
 }
 
 impl Piece {
-    /// Text that is not cut any further.
+    /// Creates a fragment that the minimizer does not split.
     pub fn text(sort: Sort, text: impl Into<Cow<'static, str>>) -> Self {
         Self { sort, spare: false, parts: vec![Part::Text(text.into())] }
     }
 
-    /// A template: each `{}` is the place of one piece.
+    /// Creates a fragment from a template in which each `{}` is replaced by one of `pieces`.
     ///
     /// # Panics
-    /// If there are more or fewer places than pieces.
+    /// If the numbers of placeholders and fragments differ.
     pub fn form(sort: Sort, template: &str, pieces: impl IntoIterator<Item = Piece>) -> Self {
         let mut pieces = pieces.into_iter();
         let mut parts = Vec::new();
         for (at, text) in template.split("{}").enumerate() {
             if at > 0 {
-                parts.push(Part::One(pieces.next().unwrap_or_else(|| panic!("`{template}` has more places than pieces"))));
+                parts.push(Part::One(pieces.next().unwrap_or_else(|| panic!("`{template}` has more placeholders than fragments"))));
             }
             if !text.is_empty() {
                 parts.push(Part::Text(text.to_owned().into()));
             }
         }
-        assert!(pieces.next().is_none(), "`{template}` has fewer places than pieces");
+        assert!(pieces.next().is_none(), "`{template}` has fewer placeholders than fragments");
         Self { sort, spare: false, parts }
     }
 
-    /// A list of one piece or more.
+    /// Creates a list of one or more fragments.
     pub fn list(between: &'static str, items: Vec<Piece>) -> Self {
         Self { sort: Sort::Clause, spare: false, parts: vec![Part::Many { between, items, columns: None }] }
     }
 
-    /// The columns of a SELECT; those of the same number are cut together.
+    /// Creates a select list. Lists with the same `list_id` are minimized together.
     pub fn columns(number: u64, items: Vec<Piece>) -> Self {
         Self { sort: Sort::Clause, spare: false, parts: vec![Part::Many { between: ", ", items, columns: Some(number) }] }
     }
 
-    /// What each of the two readers calls the same.
+    /// Creates a fragment that is spelled differently in the two dialects.
     pub fn either(datafusion: &'static str, duckdb: &'static str) -> Self {
         Self { sort: Sort::Clause, spare: false, parts: vec![Part::Either { datafusion, duckdb }] }
     }
 
-    /// No text.
+    /// Creates an empty fragment.
     pub fn nothing() -> Self {
         Self { sort: Sort::Clause, spare: false, parts: Vec::new() }
     }
 
-    /// The same piece, which may also be left out.
+    /// Marks the fragment as one that the minimizer may remove.
     #[must_use]
     pub fn spare(self) -> Self {
         Self { spare: true, ..self }
     }
 
-    /// The text.
+    /// Returns the SQL text in the given dialect.
     pub fn print(&self, dialect: Dialect) -> String {
         let mut text = String::new();
         self.write(dialect, &mut text);
@@ -132,12 +134,12 @@ impl Piece {
         }
     }
 
-    /// Whether an ORDER BY at the end settles the place of every row.
+    /// Returns whether a top-level `ORDER BY` fully determines the row order.
     pub fn is_ordered(&self) -> bool {
         self.parts.iter().any(|part| matches!(part, Part::One(piece) if piece.sort == Sort::Order))
     }
 
-    /// Every statement that is this one with one cut, large cuts first. Many of them mean nothing.
+    /// Returns every statement that results from one simplification, shortest first. Many of them are not valid SQL.
     pub fn smaller(&self) -> Vec<Piece> {
         let mut found = self.cuts();
         let mut lists = Vec::new();
@@ -150,6 +152,8 @@ impl Piece {
         found
     }
 
+    /// Returns the variants of this fragment in which one fragment is removed, or replaced with a descendant or a
+    /// constant.
     fn cuts(&self) -> Vec<Piece> {
         let mut found = Vec::new();
         self.below(self.sort, &mut found);
@@ -197,7 +201,7 @@ impl Piece {
         })
     }
 
-    /// The topmost pieces of a sort below this one.
+    /// Collects the topmost descendants of the given kind.
     fn below(&self, sort: Sort, found: &mut Vec<Piece>) {
         for piece in self.pieces() {
             match piece.sort == sort && sort != Sort::Clause {
@@ -207,7 +211,7 @@ impl Piece {
         }
     }
 
-    /// Numbers and lengths of the lists of columns that can lose one.
+    /// Collects the ID and length of each select list that has more than one column.
     fn lists(&self, found: &mut Vec<(u64, usize)>) {
         for part in &self.parts {
             if let Part::Many { items, columns: Some(number), .. } = part

@@ -1,5 +1,5 @@
-//! Rows of the tables of random statements: few values, so that rows tie and keys meet, and nulls in every column but
-//! the number of the row.
+//! Generates the rows of the random tables. Columns have few distinct values, so that rows tie and join keys match.
+//! Every column except the row ID has nulls.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::simulation::rng::Rng;
 const FIRST_DAY: i32 = 19_754;
 const HOUR: i64 = 3_600_000_000;
 
-/// Writes the tables of a group of statements below a folder, each into a folder of its name.
+/// Writes the tables of one group of statements, each into its own subdirectory.
 pub(super) fn write(folder: &Path, seed: u64) {
     tables::of(seed).iter().for_each(|table| table.write(folder, seed));
 }
 
 impl Table {
-    /// Writes its files.
+    /// Writes the table's Parquet files.
     fn write(&self, folder: &Path, seed: u64) {
         let folder = folder.join(self.name);
         std::fs::create_dir_all(&folder).unwrap();
@@ -69,7 +69,7 @@ fn values(rng: &mut Rng, kind: Kind, rows: usize) -> ArrayRef {
     }
 }
 
-/// Values, null in every seventh row or so.
+/// Generates values, of which about 15% are null.
 fn some<T>(rng: &mut Rng, rows: usize, value: impl Fn(&mut Rng) -> T) -> impl Iterator<Item = Option<T>> {
     (0..rows).map(move |_| {
         let value = value(rng);

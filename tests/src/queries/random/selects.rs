@@ -1,11 +1,11 @@
-//! Whole queries: SELECT with its clauses, ORDER BY and LIMIT, WITH.
+//! Generates complete queries: `SELECT` with its clauses, `ORDER BY`, `LIMIT` and `WITH`.
 
 use super::kinds::Kind;
 use super::piece::{Piece, Sort};
 use super::sets::named;
 use super::{Common, Maker, Scope};
 
-/// What may be said beside `*`.
+/// Weighted modifiers of `SELECT *`.
 const STARS: &[(u64, &str)] = &[
     (1, "ILIKE '_'"),
     (1, "ILIKE 'S%'"),
@@ -15,7 +15,7 @@ const STARS: &[(u64, &str)] = &[
 ];
 
 impl Maker {
-    /// A whole statement.
+    /// Generates a complete statement.
     pub(super) fn statement(mut self) -> Piece {
         let with = if self.nests(120) {
             let kinds = self.kinds(3);
@@ -33,7 +33,7 @@ impl Maker {
         Piece::form(Sort::Query, "{}{}{}", [with, body, order])
     }
 
-    /// All columns of a table, and what may be said beside `*`. A column that is not there has to be refused.
+    /// Generates `SELECT *` with a modifier. A modifier that names a missing column must be rejected.
     pub(super) fn star(&mut self) -> Piece {
         let (from, scope) = self.table(u64::MAX);
         let beside = self.choose(STARS);
@@ -41,7 +41,7 @@ impl Maker {
         Piece::form(Sort::Query, "SELECT * {} FROM {}", [Piece::form(Sort::Clause, beside, value), from])
     }
 
-    /// A query that stands within another, and its rows at most.
+    /// Generates a nested query. Also returns an upper bound on its row count.
     pub(super) fn query(&mut self, kinds: &[Kind]) -> (Piece, u64) {
         let (body, rows) = self.body(kinds);
         if !self.rng.chance(250) {
@@ -56,7 +56,10 @@ impl Maker {
         if self.nests(150) { self.set(kinds, columns) } else { self.select(kinds, columns) }
     }
 
-    /// An order by all columns, so that only rows that are the same tie, and how many rows are taken.
+    /// Generates an `ORDER BY` over all columns, so that only identical rows tie.
+    ///
+    /// `LIMIT` or `OFFSET` is added with probability `limit_per_mille / 1000`. Unless that is certain, the whole clause
+    /// is sometimes omitted.
     fn order(&mut self, columns: usize, limited: u64) -> Piece {
         if !self.rng.chance(700) && limited < 1000 {
             return Piece::nothing();
@@ -74,7 +77,7 @@ impl Maker {
         Piece::form(Sort::Order, "{}{}", [order, limit]).spare()
     }
 
-    /// One SELECT and its rows at most.
+    /// Generates one `SELECT`. Also returns an upper bound on its row count.
     pub(super) fn select(&mut self, kinds: &[Kind], columns: u64) -> (Piece, u64) {
         let (from, mut scope) = self.from();
         let filter = self.restriction(&scope);
@@ -99,12 +102,12 @@ impl Maker {
         (Piece::form(Sort::Query, "SELECT {}{} FROM {}{}{}{}{}", parts), scope.rows)
     }
 
-    /// An expression of the SELECT list; one that may ask another query does so now and then.
+    /// Generates an expression for the select list. It is occasionally a scalar subquery, if those are allowed.
     fn column(&mut self, scope: &Scope, kind: Kind, asks: bool) -> Piece {
         if asks && self.nests(60) { self.scalar(scope, kind) } else { self.value(scope, kind, 2) }
     }
 
-    /// WHERE, most of the time.
+    /// Generates a `WHERE` clause in about half of the cases.
     fn restriction(&mut self, scope: &Scope) -> Piece {
         if self.rng.chance(550) {
             return Piece::nothing();
@@ -116,7 +119,7 @@ impl Maker {
         Piece::form(Sort::Clause, " WHERE {}", [Piece::list(between, conditions)]).spare()
     }
 
-    /// A condition that looks at a window function.
+    /// Generates a `QUALIFY` predicate over a window function.
     fn qualified(&mut self, scope: &Scope) -> Piece {
         let kind = scope.atoms[scope.fresh].kind;
         let function = scope.atoms[scope.fresh].piece.clone();

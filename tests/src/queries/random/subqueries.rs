@@ -1,4 +1,4 @@
-//! Subqueries in expressions: IN, EXISTS, ANY and ALL, and single values; some look at the row that asks.
+//! Generates subqueries in expressions: `IN`, `EXISTS`, `ANY`, `ALL` and scalar subqueries. Some are correlated.
 
 use super::expressions::RANGES;
 use super::kinds::Kind;
@@ -8,7 +8,7 @@ use super::{Maker, Scope};
 const ANY: &[&str] = &["({} = ANY ({}))", "({} > ANY ({}))", "({} < ANY ({}))", "({} >= ALL ({}))", "({} <> ALL ({}))"];
 
 impl Maker {
-    /// A condition that asks another query.
+    /// Generates a predicate that contains a subquery.
     pub(super) fn asks(&mut self, scope: &Scope) -> Piece {
         let bool = Sort::Value(Kind::Bool);
         let kind = self.kind_of(scope);
@@ -31,7 +31,7 @@ impl Maker {
         }
     }
 
-    /// A query of one column and one row at most, as a value. Now and then of several rows: then there is no answer.
+    /// Generates a scalar subquery. It occasionally returns several rows, in which case the statement must fail.
     pub(super) fn scalar(&mut self, scope: &Scope, kind: Kind) -> Piece {
         let (from, inner) = self.table(u64::MAX);
         let value = Sort::Value(kind);
@@ -58,7 +58,7 @@ impl Maker {
         }
     }
 
-    /// A query over one table that compares its rows with the one that asks.
+    /// Generates a correlated subquery over one table.
     fn correlated(&mut self, scope: &Scope, column: Piece, ranges: bool) -> Piece {
         let (from, inner) = self.table(u64::MAX);
         let outer = outer(scope);
@@ -73,7 +73,7 @@ impl Maker {
     }
 }
 
-/// What a subquery can read of the row that asks.
+/// Returns the terms of the outer query that a subquery can refer to.
 fn outer(scope: &Scope) -> Scope {
     let atoms = scope.atoms.iter().filter(|atom| !atom.alone).cloned().collect();
     Scope { atoms, ..Scope::default() }

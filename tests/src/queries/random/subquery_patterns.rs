@@ -125,7 +125,8 @@ impl Maker {
         }
     }
 
-    /// Returns the FROM and WHERE of the rows of a table `b` that match the outer row of `a`, and the columns of `b`.
+    /// Generates the `FROM` and `WHERE` that select the rows of a table `b` that match the outer row of `a`. Also
+    /// returns the columns of `b`.
     fn matching_rows(&mut self, outer: &Scope) -> (Piece, Scope) {
         let (u, inner) = self.table_with_prefix("b.");
         let equality = match self.rng.below(8) {

@@ -1,19 +1,20 @@
-//! Tables that random statements read: of any size, cut into files of any size. Some files have no rows, one table none
-//! at all.
+//! The schemas and sizes of the random tables. Each is split into files of random sizes. Some files are empty, and so
+//! is one whole table.
 
 use super::kinds::Kind;
 use crate::simulation::rng::Rng;
 
-/// A table that statements may read. Every table has the columns `k` and `g`; all others have its name behind them.
+/// A table that statements may read. All tables have the columns `k` and `g`. The other column names end with the
+/// table's name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Table {
-    /// Its name, which is its folder's as well.
+    /// The name of the table and of its directory.
     pub name: &'static str,
-    /// Rows of each of its files.
+    /// The number of rows in each file.
     pub files: Vec<usize>,
 }
 
-/// Columns of every table that have its name behind them, and what they hold.
+/// The prefixes and types of the columns whose names end with the table's name.
 const OWN: [(&str, Kind); 8] = [
     ("id", Kind::Int),
     ("n", Kind::Int),
@@ -26,19 +27,19 @@ const OWN: [(&str, Kind); 8] = [
 ];
 
 impl Table {
-    /// Rows in all.
+    /// Returns the total number of rows.
     pub fn rows(&self) -> u64 {
         self.files.iter().sum::<usize>() as u64
     }
 
-    /// Names and kinds of the columns; the first is different in every row.
+    /// Returns the names and types of the columns. The first column is unique.
     pub fn columns(&self) -> Vec<(String, Kind)> {
         let own = OWN.iter().map(|(column, kind)| (format!("{column}_{}", self.name), *kind));
         own.chain([("k".to_owned(), Kind::Int), ("g".to_owned(), Kind::Text)]).collect()
     }
 }
 
-/// The tables of a group of statements, in no order of their sizes.
+/// Generates the tables for one group of statements. The sizes are assigned to the names at random.
 pub fn of(seed: u64) -> Vec<Table> {
     let mut rng = Rng::new(seed, "tables");
     let mut sizes: Vec<u64> = vec![0, 1 + rng.below(3), 6, 12 + rng.below(8), 30, 60 + rng.below(40)];

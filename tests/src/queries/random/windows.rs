@@ -1,18 +1,19 @@
-//! Window functions. Those that look at the place of a row get an order without ties; others may have ties where peers
-//! count together.
+//! Generates window functions. Functions that depend on a row's position get an ordering without ties. Functions that
+//! treat peer rows alike may get an ordering with ties.
 
 use super::aggregates::AGGREGATES;
 use super::kinds::Kind::{self, Float, Int};
 use super::piece::{Piece, Sort};
 use super::{Atom, Maker, Scope};
 
-/// Functions of the place of a row.
+/// Functions that depend on the exact position of a row.
 const PLACES: &[(Kind, &str)] = &[(Int, "row_number()"), (Int, "ntile(3)")];
 
-/// Functions of the place among rows that may tie.
+/// Ranking functions, which give tied rows the same value.
 const RANKS: &[(Kind, &str)] = &[(Int, "rank()"), (Int, "dense_rank()"), (Float, "percent_rank()"), (Float, "cume_dist()")];
 
-/// Values of other rows; the second place is for IGNORE NULLS. A frame changes only the last three.
+/// Functions that return a value from another row, as (template, whether the frame affects it). The second placeholder
+/// is for `IGNORE NULLS`.
 const NEIGHBOURS: &[(&str, bool)] = &[
     ("lag({}{})", false),
     ("lead({}{})", false),
@@ -40,17 +41,17 @@ const PEERS: &[&str] = &[
     " GROUPS BETWEEN 1 PRECEDING AND 2 FOLLOWING",
 ];
 
-/// How rows stand in a window.
+/// The ordering of the rows in a window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Order {
-    /// No two at one place.
+    /// No two rows tie.
     Total,
-    /// Some perhaps at one place.
+    /// Rows may tie.
     Ties,
     None,
 }
 
-/// A window that has a name.
+/// A window that is defined in a `WINDOW` clause.
 #[derive(Debug, Clone)]
 pub(super) struct Named {
     name: String,
@@ -58,7 +59,7 @@ pub(super) struct Named {
 }
 
 impl Maker {
-    /// A window function for each kind that is wanted, and the WINDOW clause that they need.
+    /// Generates a window function for each type in `wanted`, and the `WINDOW` clause that they refer to, if any.
     pub(super) fn windows(&mut self, scope: &Scope, wanted: &[Kind]) -> (Vec<Atom>, Piece) {
         let mut clause = Piece::nothing();
         let mut named = None;
@@ -97,7 +98,8 @@ impl Maker {
         };
         let over = self.window(scope, order, named);
         let frame = Piece::text(Sort::Clause, self.rng.pick(frames).unwrap_or_default()).spare();
-        // Places have no sign here: beside a number that has one they would be made decimals.
+        // DataFusion returns positions as unsigned integers, which would be coerced to decimals when combined with
+        // signed ones.
         let counts = kind == Int && (choice < 2 && !places.is_empty() || (2..4).contains(&choice) && !ranks.is_empty());
         let template = if counts { "CAST({} OVER ({}{}) AS BIGINT)" } else { "{} OVER ({}{})" };
         let piece = Piece::form(Sort::Value(kind), template, [call, over, frame]);
@@ -122,7 +124,7 @@ impl Maker {
         Piece::form(Sort::Clause, "{}{}", [Piece::form(Sort::Clause, template, takes), self.filter(scope)])
     }
 
-    /// What stands in the brackets of OVER, but for the frame.
+    /// Generates the window specification inside `OVER (...)`, without the frame.
     fn window(&mut self, scope: &Scope, order: Order, named: Option<&Named>) -> Piece {
         let named = named.filter(|named| !named.ordered || order == Order::Total).filter(|_| self.rng.chance(700));
         let start = match named {
@@ -147,7 +149,7 @@ impl Maker {
         Piece::form(Sort::Clause, "{}{}", [start, order])
     }
 
-    /// An order without ties: now and then by something else first.
+    /// Generates sort keys without ties, sometimes preceded by another key.
     fn total(&mut self, scope: &Scope) -> String {
         let mut keys: Vec<String> = scope.order.clone();
         if self.rng.chance(400) {
@@ -159,7 +161,7 @@ impl Maker {
         keys.into_iter().map(|key| format!("{key}{}", self.direction())).collect::<Vec<_>>().join(", ")
     }
 
-    /// How one key of an ORDER BY goes.
+    /// Picks the direction and null ordering of a sort key.
     pub(super) fn direction(&mut self) -> &'static str {
         self.choose(&[(6, ""), (3, " DESC"), (1, " NULLS FIRST"), (1, " DESC NULLS LAST")])
     }

@@ -1,4 +1,4 @@
-//! A job that a client was told is accepted is never lost.
+//! Durability invariant: a job that was acknowledged to a client is never lost.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ pub(super) struct Acknowledged {
 impl Acknowledged {
     fn check(&self, durable: &Durable) -> Result<(), String> {
         match self.jobs.iter().find(|job| !durable.jobs.contains_key(*job)) {
-            Some(job) => Err(format!("{job} was acknowledged and is not in the log")),
+            Some(job) => Err(format!("{job} was acknowledged but is not in the log")),
             None => Ok(()),
         }
     }
@@ -33,7 +33,7 @@ impl Invariant for Acknowledged {
             }
             Fact::Applied { durable, .. } | Fact::Recovered { durable } => self.check(durable),
             Fact::NotFound { job: Some(job) } if self.jobs.contains(*job) => {
-                Err(format!("{job} was acknowledged and its client is told that it is not known"))
+                Err(format!("{job} was acknowledged, but its client was later told that it does not exist"))
             }
             _ => Ok(()),
         }

@@ -1,5 +1,7 @@
-//! Leases stay in few pieces: when a step begins each worker gets one order for it, whose ranges rise and do
-//! not touch, so that a range of `n` shards takes at most `2 log2 n` blocks; orders that come on top do so too.
+//! Invariant: leases are not fragmented.
+//!
+//! At the start of a step, each worker gets one assignment. The ranges of every assignment are ascending and not
+//! adjacent, so a range of `n` shards needs at most `2 log2 n` blocks of the reduction tree.
 
 use std::collections::BTreeSet;
 
@@ -30,10 +32,10 @@ impl Invariant for BoundedBlocks {
             _ => return Ok(()),
         };
         if !self.ordered.insert((*worker, stage.clone())) && begins {
-            return Err(format!("worker {worker} gets two orders of {stage} at once"));
+            return Err(format!("worker {worker} received two assignments for {stage} at the start of a step"));
         }
         if let Some(pair) = ranges.windows(2).find(|pair| pair[0].end >= pair[1].start) {
-            return Err(format!("an order of {stage} has the ranges {pair:?}, which touch or do not rise"));
+            return Err(format!("an assignment for {stage} has the ranges {pair:?}, which are adjacent or not ascending"));
         }
         let Some(open) = book.ledger.stages.get(stage) else { return Ok(()) };
         let shards = open.plan.shards;
@@ -41,7 +43,7 @@ impl Invariant for BoundedBlocks {
         let blocks: usize = ranges.iter().map(|range| cover(range.clone(), shards).len()).sum();
         let bound = ranges.len() * (2 * height).max(1);
         if blocks > bound {
-            return Err(format!("worker {worker} owes {blocks} blocks of {stage} in {} ranges", ranges.len()));
+            return Err(format!("worker {worker} was assigned {blocks} blocks of {stage} in {} ranges", ranges.len()));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Workers that leave get no new leases, and are let go when they owe nothing.
+//! Drain invariant: a draining worker gets no new leases, and is released only when it has no unfinished shards.
 
 use sheaf_cluster::Command;
 
@@ -16,13 +16,13 @@ impl Invariant for Drains {
         let ledger = &book.ledger;
         match command {
             Command::OpenStage { worker, .. } | Command::Compute { worker, .. } if ledger.draining.contains(worker) => {
-                Err(format!("worker {worker} leaves and is told {command:?}"))
+                Err(format!("worker {worker} is draining but was sent {command:?}"))
             }
             Command::DrainDone { worker } if !ledger.draining.contains(worker) => {
-                Err(format!("worker {worker} is let go and did not want to leave"))
+                Err(format!("worker {worker} was released although it was not draining"))
             }
             Command::DrainDone { worker } if ledger.owed(*worker) > 0 => {
-                Err(format!("worker {worker} is let go and owes {} shards", ledger.owed(*worker)))
+                Err(format!("worker {worker} was released with {} unfinished shards", ledger.owed(*worker)))
             }
             _ => Ok(()),
         }

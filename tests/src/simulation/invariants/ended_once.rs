@@ -1,4 +1,5 @@
-//! A job ends once: nobody is told two ends, or an end that the log does not hold for good.
+//! Invariant: a job ends exactly once. Clients never see two different outcomes, or an outcome that is not durable in
+//! the log.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ impl EndedOnce {
         for (job, outcome) in self.logged.iter().chain(&self.told) {
             let now = durable.jobs.get(job).map(|record| &record.state);
             if now != Some(&JobState::Ended(outcome.clone())) {
-                return Err(format!("{job} had ended with {outcome:?} and is {now:?} now"));
+                return Err(format!("{job} had ended with {outcome:?} but is now {now:?}"));
             }
         }
         Ok(())
@@ -26,15 +27,15 @@ impl EndedOnce {
     fn told(&mut self, job: &JobId, state: &JobState) -> Result<(), String> {
         let JobState::Ended(outcome) = state else {
             return match self.told.get(job) {
-                Some(known) => Err(format!("{job} was told to have ended with {known:?}, then to be {state:?}")),
+                Some(known) => Err(format!("{job} was reported as ended with {known:?}, and later as {state:?}")),
                 None => Ok(()),
             };
         };
         if self.logged.get(job) != Some(outcome) {
-            return Err(format!("{job} was told to have ended with {outcome:?}; the log says {:?}", self.logged.get(job)));
+            return Err(format!("{job} was reported as ended with {outcome:?}, but the log has {:?}", self.logged.get(job)));
         }
         match self.told.insert(job.clone(), outcome.clone()) {
-            Some(known) if known != *outcome => Err(format!("{job} was told to have ended with {known:?} and with {outcome:?}")),
+            Some(known) if known != *outcome => Err(format!("{job} was reported as ended with both {known:?} and {outcome:?}")),
             _ => Ok(()),
         }
     }
@@ -49,13 +50,13 @@ impl Invariant for EndedOnce {
         match fact {
             Fact::Applied { entry: Entry::JobEnded { job, outcome, .. }, reply, durable } => {
                 if let Reply::Rejected(reason) = reply {
-                    return Err(format!("{job} was to end twice: {reason}"));
+                    return Err(format!("{job} was ended twice: {reason}"));
                 }
                 self.logged.entry(job.clone()).or_insert_with(|| outcome.clone());
                 self.keeps(durable)
             }
             Fact::Recovered { durable } => {
-                // An end that was on its way to the disk when the process died may have got there.
+                // An entry that was not yet synced at the time of the crash may still have reached the disk.
                 for (job, record) in &durable.jobs {
                     if let JobState::Ended(outcome) = &record.state {
                         self.logged.entry(job.clone()).or_insert_with(|| outcome.clone());

@@ -1,4 +1,5 @@
-//! Every step takes each shard exactly once: as the engine orders it, and as the stage's thread merges.
+//! Exactly-once invariant: every step includes each shard exactly once, both in the scheduler's commands and in the
+//! aggregator's merges.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use super::{Book, Fact, Invariant};
 
 #[derive(Default)]
 pub(super) struct ExactSteps {
-    /// Step of each stage and how often each shard was merged.
+    /// For each stage, the current step and the number of times that each shard was merged.
     merged: BTreeMap<Stage, (u64, BTreeMap<u32, u32>)>,
 }
 
@@ -19,15 +20,15 @@ impl ExactSteps {
                 let Some(now) = book.ledger.step(stage, *step) else { return Err(format!("{stage} is not at step {step}")) };
                 let range = block.range(now.counts.len() as u32);
                 match range.clone().find(|shard| now.counts[*shard as usize] > 0) {
-                    Some(shard) => Err(format!("shard {shard} of {stage} step {step} is accepted a second time")),
-                    None if range.is_empty() => Err(format!("{block:?} of {stage} covers nothing")),
+                    Some(shard) => Err(format!("shard {shard} of {stage} step {step} was accepted twice")),
+                    None if range.is_empty() => Err(format!("{block:?} of {stage} covers no shards")),
                     None => Ok(()),
                 }
             }
             Command::CompleteStep { stage, step } => match book.ledger.step(stage, *step) {
-                Some(now) if now.complete => Err(format!("{stage} step {step} completes twice")),
+                Some(now) if now.complete => Err(format!("{stage} step {step} was completed twice")),
                 Some(now) if now.counts.iter().any(|count| *count != 1) => {
-                    Err(format!("{stage} step {step} completes with {:?}", now.counts))
+                    Err(format!("{stage} step {step} was completed with the per-shard counts {:?}", now.counts))
                 }
                 Some(_) => Ok(()),
                 None => Err(format!("{stage} is not at step {step}")),
@@ -62,7 +63,7 @@ impl Invariant for ExactSteps {
             Fact::Totalled { stage, step, shards } => {
                 let merged = self.merged.get(*stage).filter(|(at, _)| at == step).map_or(0, |(_, counts)| counts.len());
                 if merged != *shards as usize {
-                    return Err(format!("{stage} step {step} was totalled with {merged} of {shards} shards"));
+                    return Err(format!("{stage} step {step} was totaled with {merged} of {shards} shards"));
                 }
             }
             _ => {}

@@ -1,5 +1,7 @@
-//! Who owes what, kept as plainly as possible from what the engine was told and what it ordered: a list
-//! of owners for each shard, a counter for each shard, sets of who lives. Slow and obvious.
+//! A reference model of shard leases, rebuilt from the scheduler's events and commands.
+//!
+//! It favors obvious correctness over speed: each shard has a list of owners and a counter, and the live workers are a
+//! set.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,36 +9,36 @@ use sheaf_cluster::{Block, Command, Event, JobId, Stage, StagePlan, Step, Term, 
 
 use super::Fact;
 
-/// A step under way.
+/// The state of a step in progress.
 #[derive(Debug)]
 pub(crate) struct StepBook {
     pub step: Step,
-    /// How often each shard was accepted.
+    /// The number of times that each shard was accepted.
     pub counts: Vec<u32>,
-    /// Who was asked for each shard and not been relieved of it, under which token.
+    /// For each shard, the workers that currently hold a lease on it, with their fencing tokens.
     pub owners: Vec<Vec<(WorkerId, Token)>>,
     pub complete: bool,
 }
 
 impl StepBook {
-    /// Whether a worker owes shards that are not in.
+    /// Returns whether a worker holds a lease on a shard that has not been accepted yet.
     pub fn owes(&self, worker: WorkerId) -> bool {
         let mut shards = self.owners.iter().zip(&self.counts);
         shards.any(|(owners, count)| *count == 0 && owners.iter().any(|(owner, _)| *owner == worker))
     }
 }
 
-/// An `OpenStage` that was not answered.
+/// An `OpenStage` command that the worker has not confirmed yet.
 #[derive(Debug)]
 pub(crate) struct Opening {
     token: Token,
-    /// The worker reads something for it.
+    /// Whether the worker is loading shards for the stage.
     reads: bool,
-    /// A step had begun: the worker is not ready before it answers.
+    /// Whether a step had already begun. If so, the worker is not ready until it confirms.
     late: bool,
 }
 
-/// An open stage.
+/// The state of an open stage.
 #[derive(Debug)]
 pub(crate) struct StageBook {
     pub plan: StagePlan,
@@ -45,7 +47,7 @@ pub(crate) struct StageBook {
     pub step: Option<StepBook>,
 }
 
-/// All of it.
+/// The workers, stages and leases of the current term.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     pub term: Term,
@@ -53,29 +55,29 @@ pub(crate) struct Ledger {
     pub draining: BTreeSet<WorkerId>,
     running: BTreeSet<JobId>,
     pub stages: BTreeMap<Stage, StageBook>,
-    /// Workers that were lost with each shard in hand since it was last in.
+    /// For each shard, the number of workers that were lost while holding it since it was last accepted.
     pub losses: BTreeMap<(Stage, u32), u32>,
 }
 
 impl Ledger {
-    /// The step of a stage, if it is this one.
+    /// Returns the state of a stage's step, if `step` is the current one.
     pub fn step(&self, stage: &Stage, step: Step) -> Option<&StepBook> {
         self.stages.get(stage)?.step.as_ref().filter(|book| book.step == step)
     }
 
-    /// Shards that a worker owes and that are not in.
+    /// Returns the number of a worker's leased shards that have not been accepted yet.
     pub fn owed(&self, worker: WorkerId) -> usize {
         let steps = self.stages.values().filter_map(|stage| stage.step.as_ref());
         let shards = steps.flat_map(|step| step.owners.iter().zip(&step.counts));
         shards.filter(|(owners, count)| **count == 0 && owners.iter().any(|(owner, _)| *owner == worker)).count()
     }
 
-    /// Whether a worker reads what it would take over in some stage.
+    /// Returns whether a worker is loading shards that it may take over, in any stage.
     pub fn reads(&self, worker: WorkerId) -> bool {
         self.stages.values().any(|open| open.openings.get(&worker).is_some_and(|opening| opening.reads))
     }
 
-    /// Members of a stage that may be given its shards: the ready ones; everybody while nobody is ready.
+    /// Returns the members of a stage that may be assigned shards: those that are ready, or all of them if none is.
     pub fn candidates(&self, open: &StageBook) -> Vec<WorkerId> {
         let ready = |worker: &WorkerId| open.openings.get(worker).is_none_or(|opening| !opening.late);
         let members: Vec<WorkerId> = open
@@ -90,7 +92,7 @@ impl Ledger {
         }
     }
 
-    /// Whether anybody takes new leases.
+    /// Returns whether any worker is alive and not draining.
     pub fn somebody_takes_leases(&self) -> bool {
         self.alive.difference(&self.draining).next().is_some()
     }
@@ -148,7 +150,7 @@ impl Ledger {
         }
     }
 
-    /// A worker that could not read what it was to take over has stopped trying for a while.
+    /// Records that a worker failed to load the shards that it was to take over, and has stopped trying for now.
     fn unprepared(&mut self, worker: WorkerId, token: Token, stage: &Stage) {
         let opening = self.stages.get_mut(stage).and_then(|open| open.openings.get_mut(&worker));
         if let Some(opening) = opening.filter(|opening| opening.token == token) {
@@ -156,7 +158,7 @@ impl Ledger {
         }
     }
 
-    /// The worker has failed the shard or given it back.
+    /// Ends a worker's lease on a shard that it has failed or returned.
     fn relieve(&mut self, worker: WorkerId, token: Token, stage: &Stage, shard: u32) {
         let step = self.stages.get_mut(stage).and_then(|open| open.step.as_mut());
         if let Some(owners) = step.and_then(|step| step.owners.get_mut(shard as usize)) {
@@ -164,6 +166,7 @@ impl Ledger {
         }
     }
 
+    /// Removes a worker, and counts a loss for each of its unfinished shards.
     fn bury(&mut self, worker: WorkerId) {
         for (stage, open) in self.stages.iter().filter(|_| self.alive.contains(&worker)) {
             let Some(step) = &open.step else { continue };
@@ -234,7 +237,8 @@ impl Ledger {
         }
     }
 
-    /// A block that its sender owed and that overlaps what is in: the sender sends the rest no more.
+    /// Handles a rejected block. If the sender held its lease and it overlaps accepted shards, the sender does not
+    /// resend the other shards, so its lease on them ends.
     fn refused(&mut self, event: &Event, worker: WorkerId, stage: &Stage, step: Step, block: Block) {
         let Event::BlockArrived { token, .. } = event else { return };
         let Some(open) = self.stages.get_mut(stage) else { return };

@@ -1,4 +1,4 @@
-//! No command goes to a worker that is held lost.
+//! Invariant: no command is sent to a worker that has been declared lost.
 
 use sheaf_cluster::Command;
 
@@ -22,6 +22,6 @@ impl Invariant for LostWorkers {
             | Command::DrainDone { worker } => *worker,
             _ => return Ok(()),
         };
-        if book.ledger.alive.contains(&to) { Ok(()) } else { Err(format!("worker {to} is gone and is told {command:?}")) }
+        if book.ledger.alive.contains(&to) { Ok(()) } else { Err(format!("worker {to} is lost but was sent {command:?}")) }
     }
 }

@@ -1,5 +1,7 @@
-//! What must hold, a file each. An invariant is shown every fact of a run, in order, and says which one
-//! breaks it; it never looks into the engine to learn what the engine should have done.
+//! The invariants of the simulation, one per file.
+//!
+//! Each invariant receives every observation of a run, in order, and reports the first that violates it. Expected
+//! behavior comes from an independent reference model, never from the scheduler's own state.
 
 mod acknowledged;
 mod bounded_blocks;
@@ -27,45 +29,45 @@ use super::clients::{JobSpec, Poison};
 use super::problem::Work;
 pub(super) use ledger::Ledger;
 
-/// Something that is so.
+/// Something that happened during a run.
 pub(super) enum Fact<'a> {
-    /// A coordinator process read its log.
+    /// A coordinator process has recovered its log.
     Recovered { durable: &'a Durable },
-    /// A coordinator leads, with a fresh engine.
+    /// A coordinator has become the leader, with a new scheduler.
     Leads { term: Term },
-    /// The engine is told something.
+    /// The scheduler receives an event.
     Event { event: &'a Event, now: Millis },
-    /// It wants something done.
+    /// The scheduler has issued a command in response to `event`.
     Command { event: &'a Event, command: &'a Command },
-    /// All that it wants is done.
+    /// All commands for an event have been executed.
     Settled { engine: &'a Engine },
-    /// An entry of the log was applied.
+    /// A log entry was applied.
     Applied { entry: &'a Entry, reply: &'a Reply, durable: &'a Durable },
-    /// A client was told that its job is accepted.
+    /// A client was notified that its job was accepted.
     Acknowledged { job: &'a JobId, key: Option<&'a str> },
-    /// A client was told how its job stands.
+    /// A client was sent the state of its job.
     Told { job: &'a JobId, state: &'a JobState },
-    /// A client was told that its job is not known.
+    /// A client was notified that its job does not exist.
     NotFound { job: Option<&'a JobId> },
-    /// A stage's thread announced a step.
+    /// A stage's aggregator has produced the input of a step.
     Message { stage: &'a Stage, work: Work, step: u64, message: &'a [u8] },
-    /// It took in a block.
+    /// The aggregator has merged a block.
     Merged { stage: &'a Stage, step: u64, range: Range<u32> },
-    /// It took a step's total.
+    /// The aggregator has taken the total of a step.
     Totalled { stage: &'a Stage, step: u64, shards: u32 },
-    /// It gave its product.
+    /// The aggregator has produced the result of its stage.
     Product { stage: &'a Stage, work: Work, product: &'a str },
     /// A model version was published.
     Published { versions: &'a [String] },
-    /// The run is over; who has not come to an end is named.
+    /// The run has ended. `unfinished` describes the jobs and submissions that are still pending.
     Over { unfinished: &'a [String] },
 }
 
-/// An invariant.
+/// A property that must hold throughout a run.
 pub(super) trait Invariant {
-    /// Its name.
+    /// Returns the name of the invariant in reports.
     fn name(&self) -> &'static str;
-    /// Looks at a fact; `book` is as it was before.
+    /// Checks one observation. `reference` does not include this observation yet.
     fn see(&mut self, fact: &Fact<'_>, book: &Book) -> Result<(), String>;
 }
 
@@ -89,7 +91,7 @@ fn all() -> Vec<Box<dyn Invariant>> {
     ]
 }
 
-/// What is known of a run apart from the system under test.
+/// The facts about a run that are tracked independently of the system under test.
 #[derive(Debug, Default)]
 pub(super) struct Book {
     specs: BTreeMap<JobId, JobSpec>,
@@ -119,20 +121,20 @@ impl Book {
         self.cancelled.contains(job)
     }
 
-    /// A shard failed on a worker, for a reason of its own.
+    /// Records that a shard failed on a worker because of poison or a full disk.
     pub fn shard_failed(&mut self, stage: &Stage, shard: u32) {
         *self.failures.entry((stage.clone(), shard)).or_default() += 1;
     }
 }
 
-/// The first breach of an invariant.
+/// A violation of an invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Breach {
     pub invariant: &'static str,
     pub what: String,
 }
 
-/// Shows facts to all invariants.
+/// Passes observations to all invariants and keeps the first violation.
 pub(super) struct Watch {
     pub book: Book,
     invariants: Vec<Box<dyn Invariant>>,

@@ -1,6 +1,10 @@
-//! After every decision each shard of each step is in, owed by somebody who lives, or waits; and none
-//! waits for longer than a second while somebody could take it. A suspect waits for a worker of its own: until
-//! one that is kept for suspects is free, or as long as all who could be kept read what they will take over.
+//! Invariant: no shard is orphaned.
+//!
+//! After every scheduler event, each shard of a step is accepted, leased to a live worker, or waiting. A shard does not
+//! wait for more than a second while a worker could take it.
+//!
+//! A suspected poison shard is an exception, because it needs a worker to itself. It may wait until a reserved worker
+//! is free, or while all candidate workers are loading shards.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +12,19 @@ use sheaf_cluster::{Engine, Millis, Stage, WorkerId};
 
 use super::{Book, Fact, Invariant};
 
-/// How long shards may wait beside workers, ms.
+/// The maximum time that shards may wait while workers are available.
 const PATIENCE: Millis = Millis(1_000);
 
 #[derive(Default)]
 pub(super) struct NothingForgotten {
     now: Millis,
-    /// Since when shards of a stage wait although workers are there.
+    /// For each stage, the time since which shards have been waiting although workers are available.
     waits: BTreeMap<Stage, Millis>,
 }
 
 impl Invariant for NothingForgotten {
     fn name(&self) -> &'static str {
-        "nothing forgotten"
+        "no orphaned shards"
     }
 
     fn see(&mut self, fact: &Fact<'_>, book: &Book) -> Result<(), String> {
@@ -41,18 +45,18 @@ impl Invariant for NothingForgotten {
 impl NothingForgotten {
     fn check(&mut self, engine: &Engine, stage: &Stage, book: &Book) -> Result<(), String> {
         let ledger = &book.ledger;
-        let Some(progress) = engine.progress(stage) else { return Err(format!("the engine has forgotten {stage}")) };
+        let Some(progress) = engine.progress(stage) else { return Err(format!("the scheduler has no record of {stage}")) };
         let Some(open) = ledger.stages.get(stage) else { return Ok(()) };
         let Some(step) = open.step.as_ref() else { return Ok(()) };
         let nobodys: Vec<usize> =
             (0..step.counts.len()).filter(|shard| step.counts[*shard] == 0 && step.owners[*shard].is_empty()).collect();
         if nobodys.len() != progress.waiting as usize {
             let waiting = progress.waiting;
-            return Err(format!("shards {nobodys:?} of {stage} step {} are nobody's; {waiting} wait", step.step));
+            return Err(format!("shards {nobodys:?} of {stage} step {} are unassigned, but the scheduler reports {waiting} waiting", step.step));
         }
         let workers = engine.workers();
         let kept = workers.iter().any(|worker| worker.reserved.is_some());
-        // Both the engine and its orders must say so.
+        // A worker only counts as loading if the scheduler and the reference model agree.
         let reads = |own: &WorkerId| workers.iter().any(|worker| worker.worker == *own && worker.reading) && ledger.reads(*own);
         let candidates = ledger.candidates(open);
         let all_read = !candidates.is_empty() && candidates.iter().all(reads);
@@ -62,7 +66,7 @@ impl NothingForgotten {
         }
         let since = *self.waits.entry(stage.clone()).or_insert(self.now);
         match self.now.since(since) > PATIENCE {
-            true => Err(format!("shards {nobodys:?} of {stage} step {} wait since {since} while workers are there", step.step)),
+            true => Err(format!("shards {nobodys:?} of {stage} step {} have been waiting since {since} although workers are available", step.step)),
             false => Ok(()),
         }
     }

@@ -1,4 +1,4 @@
-//! However often a job is submitted under a key, it is one job.
+//! Idempotency invariant: any number of submissions with the same key create one job.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,12 +20,12 @@ impl Invariant for OneJobPerKey {
         match fact {
             Fact::Acknowledged { job, key: Some(key) } => {
                 let first = self.jobs.entry((*key).to_owned()).or_insert_with(|| (*job).clone());
-                if first == *job { Ok(()) } else { Err(format!("{key} gave {first} and {job}")) }
+                if first == *job { Ok(()) } else { Err(format!("the key {key} created both {first} and {job}")) }
             }
             Fact::Recovered { durable } => {
                 let mut keys = BTreeSet::new();
                 match durable.jobs.iter().find(|(_, record)| record.key.as_ref().is_some_and(|key| !keys.insert(key))) {
-                    Some((job, record)) => Err(format!("{job} is a second job under {:?}", record.key)),
+                    Some((job, record)) => Err(format!("{job} is a second job with the key {:?}", record.key)),
                     None => Ok(()),
                 }
             }

@@ -1,5 +1,6 @@
-//! A shard of a step is owed by one worker, and by a second one only where the engine
-//! speculates (on a tick, with an idle worker); what is in is not ordered again.
+//! Invariant: each shard of a step is assigned to one worker, and an accepted shard is never assigned again.
+//!
+//! The only exception is speculative execution, which may assign a shard to a second, idle worker on a tick.
 
 use sheaf_cluster::{Command, Event};
 
@@ -9,7 +10,7 @@ pub(super) struct OneOrder;
 
 impl Invariant for OneOrder {
     fn name(&self) -> &'static str {
-        "one order"
+        "single assignment"
     }
 
     fn see(&mut self, fact: &Fact<'_>, book: &Book) -> Result<(), String> {
@@ -17,20 +18,21 @@ impl Invariant for OneOrder {
         let Some(now) = book.ledger.step(stage, *step) else { return Err(format!("{stage} is not at step {step}")) };
         let knows = book.ledger.stages.get(stage).is_some_and(|open| open.members.contains(worker));
         if now.complete || !knows {
-            return Err(format!("worker {worker} is ordered for {stage} step {step}: complete {}, open {knows}", now.complete));
+            return Err(format!("invalid assignment of {stage} step {step} to worker {worker} (step complete: {}, stage open on the worker: {knows})", now.complete));
         }
-        // It speculates on a tick, with workers that have nothing else to do in the step.
+        // Speculative execution only happens on a tick, and only uses workers that have finished their shards of the
+        // step.
         let speculates = **event == Event::Tick && !now.owes(*worker);
         for shard in ranges.iter().cloned().flatten() {
             let Some(owners) = now.owners.get(shard as usize) else { return Err(format!("{stage} has no shard {shard}")) };
             if now.counts[shard as usize] > 0 {
-                return Err(format!("shard {shard} of {stage} step {step} is in and is ordered from worker {worker}"));
+                return Err(format!("shard {shard} of {stage} step {step} was already accepted but is assigned to worker {worker}"));
             }
             if let Some((owner, token)) = owners.first()
                 && !(speculates && owners.len() == 1)
             {
                 return Err(format!(
-                    "shard {shard} of {stage} step {step} is ordered from worker {worker} while {owner} owes it under {token}"
+                    "shard {shard} of {stage} step {step} is assigned to worker {worker} while {owner} holds it with token {token}"
                 ));
             }
         }

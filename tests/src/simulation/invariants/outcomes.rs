@@ -1,6 +1,11 @@
-//! A job fails for a reason of its own: a poison shard, which it names, a shard that really failed as
-//! often as it may or that as many lost workers had in hand (in a storm chance can do that), its deadline,
-//! its client's wish. Nothing else ends it, and poison ends no other job.
+//! Invariant: every job outcome is justified.
+//!
+//! A job may only fail or be canceled for one of these reasons:
+//!
+//! * It has a poison shard, which the error names. Poison in one job never fails another.
+//! * A shard used up its attempts, through failures or lost workers. Heavy fault injection can cause this by chance.
+//! * Its deadline passed.
+//! * Its client canceled it.
 
 use sheaf_cluster::{Entry, FailKind, JobId, Millis, Options, Outcome};
 
@@ -14,15 +19,15 @@ pub(super) struct Outcomes {
 
 impl Outcomes {
     fn judge(&self, job: &JobId, outcome: &Outcome, deadline: Option<Millis>, book: &Book) -> Result<(), String> {
-        let Some(spec) = book.spec(job) else { return Err(format!("{job} ended and nobody ordered it")) };
+        let Some(spec) = book.spec(job) else { return Err(format!("{job} ended but was never submitted")) };
         match outcome {
-            Outcome::Succeeded { .. } if spec.poison.is_some() => Err(format!("{job} has a poison shard and succeeded")),
+            Outcome::Succeeded { .. } if spec.poison.is_some() => Err(format!("{job} has a poison shard but succeeded")),
             Outcome::Succeeded { .. } => Ok(()),
             Outcome::Cancelled if book.was_cancelled(job) => Ok(()),
-            Outcome::Cancelled => Err(format!("{job} was cancelled and nobody asked for it")),
+            Outcome::Cancelled => Err(format!("{job} was canceled without a request")),
             Outcome::Failed { kind: FailKind::Deadline, .. } => match deadline {
                 Some(deadline) if deadline <= self.now => Ok(()),
-                _ => Err(format!("{job} failed by its deadline {deadline:?} at {}", self.now)),
+                _ => Err(format!("{job} failed with the deadline {deadline:?}, which had not passed at {}", self.now)),
             },
             Outcome::Failed { kind: FailKind::Data, message, .. } => shard_failed(job, spec, message, book),
             Outcome::Failed { kind, message, .. } => Err(format!("{job} failed ({kind:?}): {message}")),
@@ -42,7 +47,7 @@ fn shard_failed(job: &JobId, spec: &JobSpec, message: &str, book: &Book) -> Resu
     };
     match book.failures.iter().any(often) || book.ledger.losses.iter().any(often) {
         true => Ok(()),
-        false => Err(format!("{job} failed for a shard that did not fail {tries} times: {message}")),
+        false => Err(format!("{job} failed because of a shard that did not fail {tries} times: {message}")),
     }
 }
 
@@ -54,7 +59,7 @@ impl Invariant for Outcomes {
     fn see(&mut self, fact: &Fact<'_>, book: &Book) -> Result<(), String> {
         match fact {
             Fact::Event { now, .. } => {
-                // The leader's clock may be set back; what it was is what counted.
+                // The leader's clock may jump back, so compare deadlines with the latest time that it has shown.
                 self.now = self.now.max(*now);
                 Ok(())
             }

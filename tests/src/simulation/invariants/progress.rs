@@ -1,4 +1,4 @@
-//! After the storm everything heals within its time: every job comes to its end and its client hears.
+//! Liveness invariant: within a time limit after the chaos period, every job ends and its client learns the outcome.
 
 use super::{Book, Fact, Invariant};
 
@@ -12,7 +12,7 @@ impl Invariant for Progress {
     fn see(&mut self, fact: &Fact<'_>, _: &Book) -> Result<(), String> {
         match fact {
             Fact::Over { unfinished } if !unfinished.is_empty() => {
-                Err(format!("long after the storm these have not ended: {}", unfinished.join("; ")))
+                Err(format!("still unfinished at the end of the recovery period: {}", unfinished.join("; ")))
             }
             _ => Ok(()),
         }

@@ -1,4 +1,4 @@
-//! A job publishes one model version, however often its coordinator is restarted.
+//! Invariant: a job publishes one model version, however often the coordinator restarts.
 
 use super::{Book, Fact, Invariant};
 
@@ -12,6 +12,6 @@ impl Invariant for PublishedOnce {
     fn see(&mut self, fact: &Fact<'_>, _: &Book) -> Result<(), String> {
         let Fact::Published { versions } = fact else { return Ok(()) };
         let twice = versions.iter().enumerate().find(|(at, job)| versions[..*at].contains(job));
-        twice.map_or(Ok(()), |(at, job)| Err(format!("{job} published version {at} and one before")))
+        twice.map_or(Ok(()), |(at, job)| Err(format!("{job} published version {at} after it had already published one")))
     }
 }

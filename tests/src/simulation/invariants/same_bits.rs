@@ -1,5 +1,5 @@
-//! What is learnt equals the undisturbed run's bit for bit: every step's message, every product, every
-//! result.
+//! Reproducibility invariant: every step input, stage result and job result is bit-for-bit identical to that of a
+//! fault-free run.
 
 use sheaf_cluster::{Entry, JobId, Outcome};
 
@@ -11,9 +11,9 @@ use super::{Book, Fact, Invariant};
 pub(super) struct SameBits;
 
 fn result(job: &JobId, result: &str, book: &Book) -> Result<(), String> {
-    let Some(spec) = book.spec(job) else { return Err(format!("{job} ended and nobody ordered it")) };
+    let Some(spec) = book.spec(job) else { return Err(format!("{job} ended but was never submitted")) };
     let due = expected(spec.problem);
-    if due == result { Ok(()) } else { Err(format!("the result of {job} is {result}, the undisturbed run's {due}")) }
+    if due == result { Ok(()) } else { Err(format!("the result of {job} is {result}, but that of the fault-free run is {due}")) }
 }
 
 fn product(work: Work, product: &str) -> bool {
@@ -25,7 +25,7 @@ fn product(work: Work, product: &str) -> bool {
 
 impl Invariant for SameBits {
     fn name(&self) -> &'static str {
-        "same bits"
+        "reproducibility"
     }
 
     fn see(&mut self, fact: &Fact<'_>, book: &Book) -> Result<(), String> {
@@ -33,12 +33,12 @@ impl Invariant for SameBits {
             Fact::Message { stage, work, step, message } => {
                 let due = work.solved().map(|solved| solved.messages.get(*step as usize).copied());
                 if due.is_some_and(|due| due != Some(fnv(FNV, message))) {
-                    return Err(format!("the message of {stage} step {step} is not the undisturbed run's"));
+                    return Err(format!("the input of {stage} step {step} differs from that of the fault-free run"));
                 }
                 Ok(())
             }
             Fact::Product { stage, work, product: what } if !product(*work, what) => {
-                Err(format!("{stage} gave {what}, which the undisturbed run does not"))
+                Err(format!("{stage} produced {what}, which differs from the fault-free run"))
             }
             Fact::Applied { entry: Entry::JobEnded { job, outcome: Outcome::Succeeded { result: what }, .. }, .. } => {
                 result(job, what, book)

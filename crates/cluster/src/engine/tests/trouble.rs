@@ -1,4 +1,4 @@
-//! The engine in trouble: workers that are late, shards that end their workers, shards that come back.
+//! Scheduler fault tests: stragglers, poison shards and returned shards.
 
 use super::*;
 
@@ -15,9 +15,9 @@ fn a_late_worker_gets_help_and_the_first_copy_counts() {
     script.at(251, Event::Tick, &["compute 1 a/0#0 1.3 [6..7]", "compute 2 a/0#0 1.3 [7..8]"]);
     script.at(300, Event::Tick, &[]);
     script.at(300, block(1, 0, 3, 0, 6), &["accept a/0#0 0.6"]);
-    script.at(301, block(3, 0, 2, 1, 3), &["refuse 3 1.3: some of its shards are in already"]);
+    script.at(301, block(3, 0, 2, 1, 3), &["refuse 3 1.3: some of its shards are already covered"]);
     script.at(302, block(2, 0, 3, 0, 7), &["accept a/0#0 0.7", "complete a/0#0"]);
-    // The late one keeps a quarter of its share at first.
+    // The straggler initially keeps a quarter of its share.
     script.at(
         303,
         ready(0, 1),
@@ -37,7 +37,7 @@ fn without_speculation_nobody_is_helped_and_nobody_gets_less() {
         for (worker, level, index) in [(1, 1, 0), (1, 0, 2), (2, 0, 3), (2, 0, 4)] {
             script.at(now + 10, block(worker, step, 2, level, index), &[&format!("accept a/0#{step} {level}.{index}")]);
         }
-        // Nine seconds behind the others, in every step.
+        // Worker 3 finishes nine seconds after the others in every step.
         for late in (1..=90).map(|tenth| tenth * 100) {
             script.at(now + late, Event::Tick, &[]);
         }
@@ -46,7 +46,7 @@ fn without_speculation_nobody_is_helped_and_nobody_gets_less() {
         now += 9_001;
     }
     assert!(script.0.workers().iter().all(|worker| worker.pace == 1_024));
-    // One that is lost is no late one.
+    // The shards of a lost worker are still reassigned.
     script.at(now, ready(0, 4), &orders(4).each_ref().map(String::as_str));
     script.at(now, lost(3), &["compute 1 a/0#4 1.3 [5..6]", "compute 2 a/0#4 1.3 [6..8]"]);
 }
@@ -57,17 +57,16 @@ fn a_poison_shard_is_found_in_three_losses_and_named() {
     let two = |n: u64| format!("compute {n} a/0#0 1.2 [{}..{}]", 2 * (n - 1), 2 * n);
     let orders: Vec<String> = (1..=4).map(two).collect();
     script.check(ready(0, 0), &orders.iter().map(String::as_str).collect::<Vec<_>>());
-    // Shards 2 and 3 go to others, in company; shard 3 ends the next one too.
+    // Shards 2 and 3 are reassigned to workers that have other shards too. Shard 3 then crashes its new worker.
     script.check(lost(2), &["compute 1 a/0#0 1.3 [2..3]", "compute 4 a/0#0 1.3 [3..4]"]);
     script.check(block(1, 0, 2, 1, 0), &["accept a/0#0 1.0"]);
     script.check(lost(4), &["compute 1 a/0#0 1.4 [6..7]", "compute 3 a/0#0 1.4 [7..8]"]);
     let waiting = script.0.waiting(&"a".into()).unwrap().to_string();
-    assert!(waiting.starts_with("waits for a free worker: 1 shard of stage a/0 may have ended"), "{waiting}");
-    // Alone, when somebody has nothing else in hand.
+    assert!(waiting.starts_with("waits for a free worker: 1 shard of stage a/0 may have crashed"), "{waiting}");
+    // Shard 3 runs in isolation as soon as a worker has no other outstanding shards.
     script.check(block(1, 0, 4, 0, 6), &["accept a/0#0 0.6"]);
     script.check(block(1, 0, 3, 0, 2), &["accept a/0#0 0.2", "compute 1 a/0#0 1.5 [3..4]"]);
-    let message = "fail a Data: shard 3 of stage a/0 ended 3 workers, the last with nothing else in hand: \
-                   worker 2: stream broke; worker 4: stream broke; worker 1: stream broke";
+    let message = "fail a Data: shard 3 of stage a/0 crashed 3 workers, the last of which was computing only this shard: worker 2: stream broke; worker 4: stream broke; worker 1: stream broke";
     script.check(lost(1), &["close 3 a/0", message]);
 }
 
@@ -82,7 +81,7 @@ fn a_joiner_that_reads_for_another_stage_condemns_nobody() {
         tell(Event::StageOpened { stage: stage.clone(), plan: plan(shards) });
         tell(Event::StepReady { stage: stage.clone(), step: Step(0) });
     }
-    // After two losses with shard 1 of `a` in hand it is to be computed alone.
+    // After two of its workers are lost, shard 1 of job `a` must run in isolation.
     let has_shard_1 = |commands: &[Command]| {
         commands.iter().find_map(|command| match command {
             Command::Compute { worker, stage, ranges, .. } if *stage == own && ranges.iter().any(|r| r.contains(&1)) => {
@@ -92,7 +91,7 @@ fn a_joiner_that_reads_for_another_stage_condemns_nobody() {
         })
     };
     let heir = has_shard_1(&tell(lost(2))).unwrap();
-    // A joiner is ready for `a`, owes nothing, and reads what it would take over of `b`.
+    // A new worker is ready for job `a`, has no outstanding shards, and is preloading shards of job `b`.
     let opened = tell(join(4)).into_iter().filter_map(|command| match command {
         Command::OpenStage { stage, token, prepare, .. } => Some((stage, (token, prepare))),
         _ => None,
@@ -105,7 +104,8 @@ fn a_joiner_that_reads_for_another_stage_condemns_nobody() {
         Command::Compute { worker: WorkerId(4), stage, token, .. } if *stage == own => Some(*token),
         _ => None,
     });
-    // It has done the other shard: the suspect does not go to it yet, and its end is held against nobody.
+    // The worker finishes the other shard. It is still preloading, so it does not get the suspect shard, and its loss
+    // fails no job.
     let block = Block { level: 0, index: 2 };
     let (stage, step, token) = (own.clone(), Step(0), token.unwrap());
     let done = Event::BlockArrived { worker: WorkerId(4), stage, step, token, block, digest: 5 };

@@ -19,7 +19,7 @@ pub(super) struct InputColumns {
     pub positions: Vec<usize>,
     /// The names of the columns and the types that they are converted to.
     pub schema: SchemaRef,
-    /// The options for parsing values from text.
+    /// The options for parsing values from strings.
     pub spelling: CsvOptions,
 }
 

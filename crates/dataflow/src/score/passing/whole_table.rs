@@ -41,7 +41,7 @@ impl WholeTable {
         let traced = run_traced(session, query.plan, &input).await.map_err(|e| JobError::at(&path, sql::message(&e)))?;
         let Some(positions) = traced.positions else {
             let message = format!(
-                "the model's query makes {} rows from {}, and they do not correspond one to one, so the predictions cannot be \
+                "the model's query returns {} rows for {} input rows, and they do not correspond one to one, so the predictions cannot be \
                  returned in the order of the input",
                 traced.rows.num_rows(),
                 rows.num_rows()
@@ -59,10 +59,10 @@ impl WholeTable {
         self.prepared.schema_ref()
     }
 
-    /// Returns one row of predictions for each input row, in order. `passing` must score prepared rows.
+    /// Returns one row of predictions for each input row, in order. `scorer` must have been planned for prepared rows.
     ///
     /// # Errors
-    /// A value does not fit the type that its column was trained with.
+    /// Returns an error if a value cannot be converted to the type that its column had in training.
     pub fn score(&self, passing: &Passing) -> Result<RecordBatch, FitError> {
         take_rows(&passing.score(&self.prepared)?, &self.positions)
     }

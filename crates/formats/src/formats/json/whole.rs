@@ -1,5 +1,7 @@
-//! Files whose one record is a whole table: pandas' `to_json` in its layouts, lists that a service wraps, GeoJSON. They are
-//! written anew as records.
+//! JSON files that hold a whole table in a single object: the `orient` layouts of pandas' `to_json`, an array wrapped
+//! in an API response, and GeoJSON. They are rewritten as a sequence of records.
+//!
+//! This module also replaces the non-standard `NaN` and `Infinity` that Python writes.
 
 use std::fmt::Write;
 
@@ -9,7 +11,7 @@ use super::{MAX_RECORD_BYTES, Name, Record};
 
 type Field<'a> = (Name<'a>, &'a RawValue);
 
-/// Holds the numbers of rows that are not just counted, under the name that pandas gives them in Parquet files.
+/// The column for a non-default pandas index. pandas uses the same name in Parquet files.
 const INDEX: &str = "\"__index_level_0__\"";
 
 /// Why a record was not rewritten as a table.
@@ -20,7 +22,8 @@ enum NoTable {
     TooLarge,
 }
 
-/// The records of a table, one after the other, if that is all that a file's only record can be.
+/// Rewrites a file's only object as a sequence of records if it has the layout of a table. Returns `None` for an
+/// ordinary record.
 ///
 /// # Errors
 /// The table is too large to be rewritten in memory.
@@ -45,8 +48,10 @@ fn rewrite(record: &Record<'_>) -> Result<String, NoTable> {
     let of = |name: &str| fields.iter().find(|(Name(key), _)| key == name).map(|(_, value)| value.get());
     let is_list = |text: &str| text.strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with('{'));
     match &fields[..] {
+        // A single field that wraps an array of records.
         [(_, list)] if is_list(list.get()) => return Ok(list.get().to_owned()),
         _ if of("type") == Some("\"FeatureCollection\"") => return of("features").map(str::to_owned).ok_or(NoTable::Record),
+        // pandas' `orient="table"`.
         _ if of("schema").is_some_and(|text| text.starts_with('{')) && fields.len() == 2 => {
             return of("data").map(str::to_owned).ok_or(NoTable::Record);
         }
@@ -66,23 +71,23 @@ fn rewrite(record: &Record<'_>) -> Result<String, NoTable> {
     by_columns(fields)
 }
 
-/// Whether fields are the rows of an index as pandas counts them.
+/// Returns whether all keys are integers, like the row labels of a pandas index.
 fn is_numbered(fields: &[Field<'_>]) -> bool {
     !fields.is_empty() && fields.iter().all(|(Name(key), _)| is_number(key))
 }
 
-/// Digits as JSON has them: `007` is none.
+/// Returns whether a key is a non-negative JSON integer. Leading zeros, as in `007`, are not allowed.
 fn is_number(key: &str) -> bool {
     !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_digit()) && (key == "0" || !key.starts_with('0'))
 }
 
-/// The numbers of rows, unless they only count them.
+/// Returns the index label of each row, or `None` for every row if the index is the default `0, 1, 2, ...`.
 fn numbers<'a>(rows: &'a [Field<'_>]) -> impl Iterator<Item = Option<&'a str>> {
     let only_counts = rows.iter().enumerate().all(|(at, (Name(key), _))| *key == at.to_string());
     rows.iter().map(move |(Name(key), _)| (!only_counts).then_some(&**key))
 }
 
-/// `{"0": {"a": 1, "b": 3}, "1": {"a": 2, "b": 4}}`.
+/// Rewrites pandas' `orient="index"`: `{"0": {"a": 1, "b": 3}, "1": {"a": 2, "b": 4}}`.
 fn by_rows(fields: &[Field<'_>]) -> Option<String> {
     let row = |((_, value), number): (&Field<'_>, Option<&str>)| {
         let row: Record<'_> = serde_json::from_str(value.get()).ok()?;
@@ -92,7 +97,7 @@ fn by_rows(fields: &[Field<'_>]) -> Option<String> {
     fields.iter().zip(numbers(fields)).map(row).collect()
 }
 
-/// `{"a": {"0": 1, "1": 2}, "b": {"0": 3, "1": 4}}`.
+/// Rewrites pandas' `orient="columns"`: `{"a": {"0": 1, "1": 2}, "b": {"0": 3, "1": 4}}`.
 fn by_columns(fields: &[Field<'_>]) -> Result<String, NoTable> {
     let columns =
         fields.iter().map(|(name, value)| Some((quoted(&name.0)?, serde_json::from_str::<Record<'_>>(value.get()).ok()?)));
@@ -109,7 +114,7 @@ fn by_columns(fields: &[Field<'_>]) -> Result<String, NoTable> {
     Ok(numbers(rows).enumerate().map(row).collect())
 }
 
-/// `{"columns": ["a"], "data": [[1], [2]]}`.
+/// Rewrites pandas' `orient="split"`: `{"columns": ["a"], "data": [[1], [2]]}`.
 fn split(columns: &str, data: &str) -> Result<String, NoTable> {
     let names: Vec<&RawValue> = serde_json::from_str(columns).map_err(|_| NoTable::Record)?;
     let names: Vec<String> = names
@@ -128,18 +133,19 @@ fn quoted(name: &str) -> Option<String> {
     serde_json::to_string(name).ok()
 }
 
-/// A record of quoted names and values, and its number where it has one.
+/// Formats one JSON line from quoted names and raw values, with the index label as a last field if there is one.
 fn record<'a>(fields: impl Iterator<Item = (&'a str, &'a str)>, number: Option<&'a str>) -> String {
     let mut text = String::from("{");
     for (at, (name, value)) in fields.chain(number.map(|number| (INDEX, number))).enumerate() {
         let comma = if at > 0 { "," } else { "" };
-        // Writing to a text does not fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(text, "{comma}{name}:{value}");
     }
     text + "}\n"
 }
 
-/// Text that begins with a record, in JSON where Python wrote `NaN` and `Infinity`; `None` where nothing is to be changed.
+/// Replaces Python's bare `NaN` with `null`, and `Infinity` and `-Infinity` with strings. `text` must start outside a
+/// JSON string. Returns `None` if there is nothing to replace.
 pub(super) fn in_json(text: &[u8]) -> Option<Vec<u8>> {
     const WORDS: [(&[u8], &[u8]); 3] = [(b"NaN", b"null"), (b"-Infinity", b"\"-Infinity\""), (b"Infinity", b"\"Infinity\"")];
     let (mut out, mut from, mut at, mut is_text) = (Vec::new(), 0, 0, false);
@@ -164,7 +170,7 @@ pub(super) fn in_json(text: &[u8]) -> Option<Vec<u8>> {
     (from > 0).then_some(out)
 }
 
-/// Whether such a word may be cut at the end of a text.
+/// Returns whether the buffer ends with an incomplete `NaN`, `Infinity` or `-Infinity`.
 pub(super) fn may_be_cut(text: &[u8]) -> bool {
     ["NaN", "-Infinity"].iter().any(|word| (1..word.len()).any(|length| text.ends_with(&word.as_bytes()[..length])))
         || (1..8).any(|length| text.ends_with(&b"Infinity"[..length]))

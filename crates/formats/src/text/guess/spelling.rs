@@ -1,9 +1,11 @@
-//! How values are spelt: what is a number, a date or a code, looked at by itself.
+//! Classification of single values for type inference: integers, floats, dates, timestamps, and codes that only look
+//! like numbers.
 
-/// Digits behind a plus from which on it is a telephone's.
+/// The number of digits after a `+` at which a value is taken to be a phone number.
 const TELEPHONE: usize = 9;
 
-/// Digits that tell things apart: `0101.21` of customs, `+491701234567` of telephones, a hash such as `3e123456`.
+/// Returns whether a value is an identifier that only looks like a number: a zero-padded code such as `0101.21`, a
+/// phone number such as `+491701234567`, or a hash such as `3e123456`.
 pub(super) fn is_code(value: &str) -> bool {
     let bytes = value.as_bytes();
     let is_padded = |digits: &[u8]| digits.len() > 1 && digits[0] == b'0' && digits[1].is_ascii_digit();
@@ -16,13 +18,14 @@ pub(super) fn is_code(value: &str) -> bool {
     }
 }
 
-/// A whole number without leading zeros: `007` is a code, not a quantity.
+/// Returns whether a value is a 64-bit integer without leading zeros. `007` is a code, not a quantity.
 pub(super) fn plain_int(value: &str) -> bool {
     let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
     (digits == "0" || !digits.starts_with('0')) && value.parse::<i64>().is_ok()
 }
 
-/// Digits, a point, digits: a number whatever they are.
+/// Returns whether a value is a plain decimal number such as `-12.5`, which is always a valid float. It is cheaper than
+/// parsing.
 pub(super) fn is_fraction(value: &str) -> bool {
     let digits = value.strip_prefix('-').unwrap_or(value).as_bytes();
     let whole = digits.iter().take_while(|b| b.is_ascii_digit()).count();
@@ -31,6 +34,7 @@ pub(super) fn is_fraction(value: &str) -> bool {
     whole > 0 && !is_padded && digits.get(whole) == Some(&b'.') && !behind.is_empty() && behind.iter().all(u8::is_ascii_digit)
 }
 
+/// Returns whether a value is a float, including NaN and infinity, and not an integer with leading zeros.
 pub(super) fn plain_float(value: &str) -> bool {
     let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
     let code = digits.len() > 1 && digits.starts_with('0') && digits.bytes().all(|b| b.is_ascii_digit());
@@ -43,7 +47,7 @@ pub(super) fn plain_date(value: &str) -> bool {
     value.len() == 10 && chrono::NaiveDate::parse_from_str(value, "%Y-%m-%d").is_ok()
 }
 
-/// Whether a date or time that begins with its year lies beyond those of nanoseconds.
+/// Returns whether an ISO date or timestamp has a year outside the range of nanosecond timestamps.
 pub(super) fn is_far(value: &str) -> bool {
     let year = value.get(..5).and_then(|year| year.strip_suffix('-')).filter(|_| value.len() >= 10);
     year.and_then(|year| year.parse::<u16>().ok()).is_some_and(|year| !(1678..=2261).contains(&year))

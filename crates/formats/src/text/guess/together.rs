@@ -1,11 +1,12 @@
-//! What the columns of a table say together: the meaning of commas and points in numbers, and the order of dates.
+//! Locale inference from all columns of a table: the decimal separator, the thousands separator and the date order.
 
 use sheaf_job::{CsvOptions, DateOrder};
 
 use super::{Commas, Days, Guess};
 
-/// The options of a table with what all its columns together leave no doubt about: the meaning of commas in numbers, and the order
-/// of dates. Where commas separate fields, a number with one may as well be a list.
+/// Returns the options, completed with the separators and the date order where the columns together leave no ambiguity.
+///
+/// If the delimiter is a comma, a value with commas may also be a list, so stronger evidence is required.
 pub(in crate::text) fn settled(options: &CsvOptions, names: &[String], guesses: &[Guess]) -> CsvOptions {
     let mut out = options.clone();
     if !options.lenient {
@@ -16,7 +17,7 @@ pub(in crate::text) fn settled(options: &CsvOptions, names: &[String], guesses: 
     let is_sure = |commas: Commas| commas.all && if may_be_list { commas.is_single } else { commas.is_sure };
     let sure = |of: fn(&Guess) -> Commas| numbers().filter(|guess| !guess.float).any(|guess| is_sure(of(guess)));
     let decimals = sure(|guess| guess.decimals);
-    // Numbers with points before their fractions say that commas are something else.
+    // A column with decimal points shows that commas are not the table's decimal separator.
     let points = numbers().any(|guess| guess.float && !guess.decimals.all);
     match (options.decimal, options.thousands) {
         (None, None) if decimals && !points => out.decimal = Some(','),
@@ -40,7 +41,8 @@ pub(in crate::text) fn settled(options: &CsvOptions, names: &[String], guesses: 
     out
 }
 
-/// What is to be said of numbers whose points were taken to stand between thousands, since commas stand before fractions elsewhere.
+/// Returns a warning for each column whose points are read as thousands separators only because the table uses decimal
+/// commas.
 pub(in crate::text) fn taken_for_thousands(options: &CsvOptions, names: &[String], guesses: &[Guess]) -> Vec<String> {
     if !options.lenient || options.decimal != Some(',') || guesses.iter().any(|guess| guess.decimals.all && guess.both) {
         return Vec::new();
@@ -51,7 +53,7 @@ pub(in crate::text) fn taken_for_thousands(options: &CsvOptions, names: &[String
         let shown = guess.pointed.as_ref()?;
         let read = shown.replace('.', "");
         Some(format!(
-            "column `{name}`: `{shown}` is {read} here, since commas stand before fractions in the table; if it is a fraction, write `csv: {{points: {name}}}`"
+            "column `{name}`: `{shown}` is read as {read} because the table uses decimal commas; if the point is a decimal point, set `csv: {{points: {name}}}`"
         ))
     };
     columns.filter_map(told).collect()
@@ -68,7 +70,7 @@ mod tests {
         ["c".to_owned()]
     }
 
-    /// A comma in a field between commas may part a list.
+    /// In a comma-delimited file, a comma inside a field may separate the items of a list.
     #[test]
     fn lists_between_commas_are_text() {
         let commas = CsvOptions { lenient: true, delimiter: Some(','), ..CsvOptions::default() };

@@ -1,4 +1,4 @@
-//! `binarize`: 1 above a threshold, else 0, as scikit-learn's and Spark's `Binarizer`.
+//! The `binarize` step: maps values above a threshold to 1 and others to 0, like `Binarizer` in scikit-learn and Spark.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -11,8 +11,8 @@ const ANY: Range = Range::Number(std::ops::Bound::Unbounded, std::ops::Bound::Un
 
 pub const STEP: Step = Step {
     name: "binarize",
-    doc: "1 where a number lies above a threshold, else 0",
-    takes: Takes::Keys(&[COLUMNS, row("threshold", ANY, Unsaid::Is("0"), "the largest number that becomes 0")], as_written),
+    doc: "maps values above a threshold to 1 and all other values to 0",
+    takes: Takes::Keys(&[COLUMNS, row("threshold", ANY, Unsaid::Is("0"), "values at or below this threshold become 0")], as_written),
     same: &["Binarizer"],
     plan: planned::<Binarize>,
 };
@@ -27,7 +27,7 @@ struct Binarize {
 
 impl Arguments for Binarize {
     fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
-        // A bin holds its lower edge, a threshold lies below it.
+        // A bin includes its lower edge, but the threshold itself must map to 0, so the edge is the next larger float.
         bucketize::plan(planner, &self.columns, &[self.threshold.next_up()])
     }
 }

@@ -1,4 +1,4 @@
-//! `bucketize`: numbers as the number of the bin that they lie in, between edges that are given.
+//! The `bucketize` step: binning with explicit bin edges.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -14,9 +14,9 @@ const EDGES: Range = Range::Other("ascending numbers", r#"{"type": "array", "ite
 
 pub const STEP: Step = Step {
     name: "bucketize",
-    doc: "the number of the bin that a value lies in: how many edges are at or below it",
+    doc: "replaces each value with its bin index, which is the number of edges at or below the value",
     takes: Takes::Keys(
-        &[COLUMNS, row("edges", EDGES, Unsaid::Needed, "the numbers between the bins").same(&["boundaries", "bins"])],
+        &[COLUMNS, row("edges", EDGES, Unsaid::Needed, "the boundaries between the bins").same(&["boundaries", "bins"])],
         ascending,
     ),
     same: &["Bucketizer", "digitize"],
@@ -34,7 +34,7 @@ fn ascending(written: Written) -> Result<Value, Refusal> {
     let edges = written.get("edges").and_then(|edges| serde_json::from_value::<Vec<f64>>(edges.clone()).ok());
     match edges {
         Some(edges) if !edges.is_empty() && edges.windows(2).all(|two| two[0] < two[1]) => Ok(Value::Object(written)),
-        _ => Err(("edges", "`edges` are numbers, each above the one before", "for example `edges: [18, 65]` for three bins")),
+        _ => Err(("edges", "`edges` must be a list of strictly increasing numbers", "for example `edges: [18, 65]` for three bins")),
     }
 }
 
@@ -44,13 +44,13 @@ impl Arguments for Bucketize {
     }
 }
 
-/// Plans bins between known edges.
+/// Plans binning with the given edges.
 pub fn plan(planner: &mut Planner<'_>, columns: &[String], edges: &[f64]) -> Vec<Planned> {
     let bins = |column: &String| Op::Bins(Bins { column: column.clone(), edges: edges.to_vec() });
     vec![Planned::Ready(binned(planner, columns).iter().map(bins).collect())]
 }
 
-/// The columns, which hold whole numbers from here on.
+/// Resolves the columns to bin, changes their type to integer, and returns their names.
 pub fn binned(planner: &mut Planner<'_>, columns: &[String]) -> Vec<String> {
     let names = planner.numbers(columns);
     for name in &names {

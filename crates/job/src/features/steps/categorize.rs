@@ -1,4 +1,5 @@
-//! `categorize`: numeric columns of few values become categories and the others stay numbers, as Spark's `VectorIndexer`.
+//! The `categorize` step: treats low-cardinality numeric columns as categorical and leaves the others numeric, like
+//! Spark's `VectorIndexer`.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -12,16 +13,16 @@ use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written
 
 pub const STEP: Step = Step {
     name: "categorize",
-    doc: "numeric columns with few values in training get a slot for each; the others stay numbers",
+    doc: "one-hot encodes numeric columns that have few distinct values in the training rows; the others stay numeric",
     takes: Takes::Keys(
         &[
             COLUMNS,
-            row("max_categories", Range::Whole(2, MOST_CATEGORIES), Unsaid::Is("20"), "most values of a column of categories"),
+            row("max_categories", Range::Whole(2, MOST_CATEGORIES), Unsaid::Is("20"), "maximum number of distinct values in a categorical column"),
             row(
                 "unknown",
                 Range::Word(&["zero", "error"]),
                 Unsaid::Is("zero"),
-                "what becomes of a category that training has not seen: no slot, or an error",
+                "how to handle a category not seen in training: encode it as all zeros, or fail",
             ),
         ],
         as_written,
@@ -42,7 +43,7 @@ impl Arguments for Categorize {
     fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
         let Categorize { columns, max_categories, unknown } = self;
         let names = planner.numbers(&columns);
-        // Only the rows say which stay numbers, so that no later step can count on one.
+        // Which columns stay numeric depends on the data, so later steps must treat all of them as encoded.
         for name in &names {
             planner.encode(name, Kind::Slots);
         }
@@ -51,6 +52,7 @@ impl Arguments for Categorize {
         vec![Planned::learn("categorize", Statistic::FewValues(max_categories), names, ops, |op, facts| {
             let Op::Slots(slots) = op else { return Ok(()) };
             slots.names = facts.few_values(&slots.column)?;
+            // The column has too many distinct values, so pass it through unchanged.
             if slots.names.is_empty() {
                 let column = slots.column.clone();
                 *op = Op::Affine(Affine { column, shift: 0.0, scale: 1.0 });

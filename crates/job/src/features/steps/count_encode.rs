@@ -1,4 +1,5 @@
-//! `count_encode`: each category as the number of training rows that have it, as category_encoders' `CountEncoder`.
+//! The `count_encode` step: replaces each category with its number of training rows, like `CountEncoder` in
+//! category_encoders.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -13,9 +14,9 @@ use crate::features::types::Type;
 
 pub const STEP: Step = Step {
     name: "count_encode",
-    doc: "each category as the number of training rows that have it, 0 where none has; missing values are a category",
+    doc: "replaces each category with its count in the training rows, or 0 if unseen; missing values count as a category",
     takes: Takes::Keys(
-        &[COLUMNS, row("share", Range::Flag, Unsaid::Is("false"), "divides by the number of training rows").same(&["normalize"])],
+        &[COLUMNS, row("share", Range::Flag, Unsaid::Is("false"), "divide the counts by the number of training rows").same(&["normalize"])],
         as_written,
     ),
     same: &["CountEncoder", "CountFrequencyEncoder"],

@@ -1,4 +1,4 @@
-//! `count_words`: how often each term of a vocabulary stands in a text, as scikit-learn's `CountVectorizer`.
+//! The `count_words` step: bag-of-words term counts over a fitted vocabulary, like scikit-learn's `CountVectorizer`.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Param, Range, SHARE, Unsaid, row};
@@ -12,16 +12,16 @@ use crate::features::plan::Planner;
 use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
 use crate::features::words::{LOWERCASE, NGRAMS, PATTERN, STOP_WORDS, Spoken};
 
-/// Terms of a vocabulary where nobody says how many.
+/// Default maximum vocabulary size.
 const MOST_TERMS: u64 = 100_000;
 
 pub(super) const MIN_TEXTS: Param =
-    row("min_texts", Range::Whole(1, u64::MAX), Unsaid::Is("1"), "fewest training texts that have a term")
+    row("min_texts", Range::Whole(1, u64::MAX), Unsaid::Is("1"), "minimum number of training texts that must contain a term")
         .same(&["min_df", "min_count"]);
 pub(super) const MAX_SHARE: Param =
-    row("max_share", SHARE, Unsaid::Is("1"), "largest share of the training texts that have a term").same(&["max_df"]);
+    row("max_share", SHARE, Unsaid::Is("1"), "maximum fraction of training texts that may contain a term").same(&["max_df"]);
 pub(super) const MAX_TERMS: Param =
-    row("max_terms", Range::Whole(1, 1 << 24), Unsaid::Is("100000"), "most terms: those that stand there most often").same(&[
+    row("max_terms", Range::Whole(1, 1 << 24), Unsaid::Is("100000"), "maximum vocabulary size; the most frequent terms are kept").same(&[
         "max_features",
         "vocab_size",
         "vocabulary_size",
@@ -29,7 +29,7 @@ pub(super) const MAX_TERMS: Param =
 
 pub const STEP: Step = Step {
     name: "count_words",
-    doc: "one slot for each term of the training texts, which holds how often a text has it",
+    doc: "bag of words: counts how often each term of the training vocabulary occurs in a text",
     takes: Takes::Keys(
         &[
             COLUMNS,
@@ -40,7 +40,7 @@ pub const STEP: Step = Step {
             MIN_TEXTS,
             MAX_SHARE,
             MAX_TERMS,
-            row("binary", Range::Flag, Unsaid::Is("false"), "1 for every term that is there"),
+            row("binary", Range::Flag, Unsaid::Is("false"), "use 1 instead of the count for every term that occurs"),
         ],
         as_written,
     ),
@@ -58,7 +58,8 @@ impl Arguments for CountWords {
     }
 }
 
-/// Plans a step that learns a vocabulary; `weight` of a term by the number of texts and of those that have it.
+/// Plans a step that fits a vocabulary. `weight` computes a term's weight from the total number of texts and the number
+/// of texts that contain the term.
 pub(super) fn learnt(
     spoken: &Spoken,
     planner: &mut Planner<'_>,

@@ -1,4 +1,5 @@
-//! `cyclical`: parts of dates and times as points on a circle, so that December stands beside January and 23 o'clock beside midnight.
+//! The `cyclical` step: sine and cosine encoding of date parts, so that December is close to January and 23:00 is close
+//! to midnight.
 
 use std::collections::BTreeMap;
 use std::f64::consts::TAU;
@@ -17,9 +18,9 @@ const PARTS: &[&str] = &["month", "week", "day_of_year", "day", "day_of_week", "
 
 pub const STEP: Step = Step {
     name: "cyclical",
-    doc: "parts of dates and times as `<column>_<part>_sin` and `<column>_<part>_cos`",
+    doc: "encodes date and time parts as `<column>_<part>_sin` and `<column>_<part>_cos`",
     takes: Takes::Keys(
-        &[COLUMNS, row("parts", Range::Words(PARTS), Unsaid::Needed, "the parts that go round"), ZONE],
+        &[COLUMNS, row("parts", Range::Words(PARTS), Unsaid::Needed, "the periodic date parts to encode"), ZONE],
         as_written,
     ),
     same: &["CyclicalFeatures", "fourier"],
@@ -34,7 +35,7 @@ struct Cyclical {
     zone: Option<String>,
 }
 
-/// The first value of a part, and how many there are; the last day of a leap year, and the 53rd week, have a place of their own.
+/// Returns the first value and the period of a date part. The periods include day 366 of a leap year and week 53.
 fn round(part: DatePart) -> Option<(u32, u32)> {
     match part {
         DatePart::Month => Some((1, 12)),
@@ -57,11 +58,11 @@ impl Arguments for Cyclical {
             for part in &self.parts {
                 if part.needs_time() && planner.frame.get(name).and_then(Col::ty) == Some(Type::Date) {
                     let message = format!("`{name}` is a date and has no {}", part.name());
-                    planner.error("parts", message, "remove the part, or name timestamps only");
+                    planner.error("parts", message, "remove the part, or list only timestamp columns");
                     continue;
                 }
                 let Some((first, count)) = round(*part) else { continue };
-                // The part itself is no feature.
+                // The extracted part is an intermediate column, not a feature.
                 let number = format!("{name}_{}_on_circle", part.name());
                 ops.push(Op::Part { column: name.clone(), part: *part, zone: zone.clone(), output: number.clone() });
                 planner.add(Col::plain(&number, Type::Int(32)));

@@ -1,5 +1,5 @@
-//! `date_parts`: calendar parts of dates and timestamps as whole numbers, each a new column `<column>_<part>`; the
-//! source column stops being a feature.
+//! The `date_parts` step: extracts calendar parts of dates and timestamps into integer columns named `<column>_<part>`.
+//! The input column is removed from the feature set.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -16,9 +16,9 @@ const PARTS: &[&str] = &["year", "month", "day", "hour", "minute", "day_of_week"
 
 pub const STEP: Step = Step {
     name: "date_parts",
-    doc: "parts of dates and times as `<column>_<part>`; Monday is 0",
+    doc: "extracts date and time parts as `<column>_<part>`; Monday is 0",
     takes: Takes::Keys(
-        &[COLUMNS, row("parts", Range::Words(PARTS), Unsaid::Needed, "the parts that are made"), ZONE],
+        &[COLUMNS, row("parts", Range::Words(PARTS), Unsaid::Needed, "the date parts to extract"), ZONE],
         as_written,
     ),
     same: &[],
@@ -34,12 +34,12 @@ struct DateParts {
 }
 
 impl Arguments for DateParts {
-    /// Dates and timestamps, which may have a role; no time of day from a date.
+    /// Accepts date and timestamp columns, including role columns. Rejects time-of-day parts for date columns.
     fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
         let is_time = |c: &Col| matches!(c.ty(), Some(Type::Date | Type::Timestamp));
         let names = planner.select(&self.columns, is_time, is_time, "date and timestamp columns", true);
         if self.parts.is_empty() {
-            planner.error("parts", "no part is named", "for example [month, day_of_week]");
+            planner.error("parts", "`parts` is empty", "for example [month, day_of_week]");
         }
         let zone = zone(self.zone, planner);
         let ops = stored::date_parts(&names, &self.parts, zone.as_deref());
@@ -47,7 +47,7 @@ impl Arguments for DateParts {
             let Op::Part { column, part, output, .. } = op else { continue };
             if part.needs_time() && planner.frame.get(column).and_then(Col::ty) == Some(Type::Date) {
                 let message = format!("`{column}` is a date and has no {}", part.name());
-                planner.error("parts", message, "remove the part, or name timestamps only");
+                planner.error("parts", message, "remove the part, or list only timestamp columns");
             }
             planner.add(Col::plain(output, Type::Int(32)));
         }

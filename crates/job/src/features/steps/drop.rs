@@ -1,4 +1,4 @@
-//! `drop`: columns that are features no more.
+//! The `drop` step: removes columns.
 
 use crate::features::plan::Planner;
 use crate::features::step::{Arguments, COLUMNS, Columns, Planned, Step, Takes, as_written, planned};
@@ -16,14 +16,14 @@ pub const STEP: Step = Step {
 struct Drop(Columns);
 
 impl Arguments for Drop {
-    /// Features, or columns that a step has already used up.
+    /// Accepts features, and columns that an earlier step has consumed.
     fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
         let names = planner.select(&self.0.columns, |_| true, |_| true, "feature columns", false);
         remove(planner, &names)
     }
 }
 
-/// Nothing is computed: the columns are gone for the steps behind.
+/// Marks columns as removed for all later steps. This needs no row operations.
 pub fn remove(planner: &mut Planner<'_>, columns: &[String]) -> Vec<Planned> {
     for name in columns {
         let by = planner.place.clone();

@@ -1,5 +1,7 @@
-//! `hash`: feature hashing of `column=value` strings into one sparse column, slot and sign from murmur3-32 as scikit-learn's
-//! `FeatureHasher` (Weinberger et al. 2009). Nothing is learnt. The hashed columns stop being features.
+//! The `hash` step: feature hashing of `column=value` strings into one sparse column (Weinberger et al. 2009).
+//!
+//! The bucket and the sign come from 32-bit MurmurHash3, as in scikit-learn's `FeatureHasher`. The step needs no
+//! fitting. The input columns are removed from the feature set.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -13,11 +15,11 @@ use crate::features::types::Type;
 
 pub const STEP: Step = Step {
     name: "hash",
-    doc: "signed murmur3 hashing of `column=value` into the slots of one new column",
+    doc: "feature hashing: maps `column=value` strings to the buckets of one sparse column with signed MurmurHash3",
     takes: Takes::Keys(
         &[
             COLUMNS,
-            row("size", Range::Whole(1, 1 << 24), Unsaid::Needed, "number of slots: the more, the fewer collisions").same(&[
+            row("size", Range::Whole(1, 1 << 24), Unsaid::Needed, "number of hash buckets; more buckets cause fewer collisions").same(&[
                 "n_features",
                 "num_features",
                 "buckets",
@@ -48,14 +50,14 @@ impl Arguments for Hash {
         let Hash { columns, size, output } = self;
         let columns = planner.categories_of(&columns, true);
         if size == 0 || size > 1 << 24 {
-            planner.error("size", format!("{size} slots"), "1 to 16777216; a power of two spreads best");
+            planner.error("size", format!("invalid number of hash buckets: {size}"), "use 1 to 16777216; a power of two distributes values best");
         }
         for name in &columns {
             planner.consume(name);
         }
         let beside = planner.frame.get(&output).is_some_and(|c| !columns.contains(&c.name) || c.role.is_some());
         if beside || output.is_empty() {
-            let message = format!("the step makes `{output}`, but such a column is already there, or the name is empty");
+            let message = format!("output column `{output}` already exists, or the name is empty");
             planner.error("output", message, "choose another name");
         } else {
             planner.frame.put(Col { kind: Kind::Sparse(size), ..Col::plain(&output, Type::Text) });

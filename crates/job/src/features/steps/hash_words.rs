@@ -1,4 +1,5 @@
-//! `hash_words`: terms of a text in slots that a hash gives them, as scikit-learn's `HashingVectorizer`. Nothing is learnt.
+//! The `hash_words` step: a bag of words with feature hashing, like scikit-learn's `HashingVectorizer`. It needs no
+//! fitting.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -9,12 +10,12 @@ use crate::features::plan::Planner;
 use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
 use crate::features::words::{LOWERCASE, NGRAMS, NORM, PATTERN, STOP_WORDS, Spoken};
 
-/// Slots where nobody says how many.
+/// Default number of hash buckets.
 const SIZE: u32 = 1 << 18;
 
 pub const STEP: Step = Step {
     name: "hash_words",
-    doc: "how often a text has a term, in the slot that murmur3 gives the term: no vocabulary, any number of terms",
+    doc: "counts the terms of a text in buckets chosen by MurmurHash3; needs no vocabulary and handles any number of terms",
     takes: Takes::Keys(
         &[
             COLUMNS,
@@ -22,17 +23,17 @@ pub const STEP: Step = Step {
             PATTERN,
             STOP_WORDS,
             NGRAMS,
-            row("size", Range::Whole(1, 1 << 24), Unsaid::Is("262144"), "number of slots: the more, the fewer collisions")
+            row("size", Range::Whole(1, 1 << 24), Unsaid::Is("262144"), "number of hash buckets; more buckets cause fewer collisions")
                 .same(&["n_features", "num_features", "buckets"]),
             row(
                 "signed",
                 Range::Flag,
                 Unsaid::Is("true"),
-                "half of the terms count down, so that collisions cancel out on average",
+                "give half of the terms a negative sign, so that collisions cancel out on average",
             )
             .same(&["alternate_sign"]),
-            row("binary", Range::Flag, Unsaid::Is("false"), "1 for every slot that is not empty"),
-            row("norm", NORM, Unsaid::Is("none"), "length that a text's vector is divided by"),
+            row("binary", Range::Flag, Unsaid::Is("false"), "use 1 instead of the count for every non-empty bucket"),
+            row("norm", NORM, Unsaid::Is("none"), "the norm used to normalize each text's vector"),
         ],
         as_written,
     ),

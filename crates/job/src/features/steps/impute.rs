@@ -1,4 +1,5 @@
-//! `impute`: replaces missing values (null and NaN) by a constant, given or found in the training rows.
+//! The `impute` step: replaces missing values (null and NaN) with a constant that is either given or computed from the
+//! training rows.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -11,12 +12,12 @@ use crate::features::plan::Planner;
 use crate::features::step::{Arguments, COLUMNS, Planned, Refusal, Step, Takes, Written, planned};
 use crate::features::types::{Type, float};
 
-/// Most distinct values of a column whose most frequent one is looked for.
+/// Maximum number of distinct values per column for the `most_frequent` strategy.
 const MOST_DISTINCT: u64 = 1_000_000;
 
 pub const STEP: Step = Step {
     name: "impute",
-    doc: "fills null and NaN",
+    doc: "replaces missing values (null and NaN)",
     takes: Takes::Keys(
         &[
             COLUMNS,
@@ -24,11 +25,11 @@ pub const STEP: Step = Step {
                 "strategy",
                 Range::Word(&["mean", "median", "most_frequent", "constant"]),
                 Unsaid::Is("mean"),
-                "what it fills in, found in the training rows",
+                "how to choose the fill value; statistics are computed on the training rows",
             )
             .same(&["method"]),
-            row("fill_value", Range::Scalar, Unsaid::Depends("none"), "the value of `constant`").same(&["value"]),
-            row("indicator", Range::Flag, Unsaid::Is("false"), "adds `<column>_missing`, 1 where something was filled in")
+            row("fill_value", Range::Scalar, Unsaid::Depends("none"), "the fill value for `strategy: constant`").same(&["value"]),
+            row("indicator", Range::Flag, Unsaid::Is("false"), "add a column `<column>_missing` that is 1 where the value was imputed")
                 .same(&["add_indicator"]),
         ],
         value_where_due,
@@ -37,17 +38,17 @@ pub const STEP: Step = Step {
     plan: planned::<Impute>,
 };
 
-/// How a missing value is replaced.
+/// The method for choosing the fill value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Strategy {
     /// Mean of the training rows.
     Mean,
-    /// Exact median of the training rows (mean of the middle two).
+    /// Exact median of the training rows. For an even count, this is the mean of the two middle values.
     Median,
-    /// Most frequent value; ties: the smallest.
+    /// Most frequent value. Ties go to the smallest value.
     MostFrequent,
-    /// `fill_value`.
+    /// The given `fill_value`.
     Constant,
 }
 
@@ -65,9 +66,9 @@ struct Impute {
 fn value_where_due(written: Written) -> Result<Value, Refusal> {
     let given = written.get("fill_value").is_some_and(|value| !value.is_null());
     match (written.get("strategy").and_then(Value::as_str) == Some("constant"), given) {
-        (true, false) => Err(("fill_value", "`strategy: constant` needs the value", "write `fill_value`")),
+        (true, false) => Err(("fill_value", "`strategy: constant` requires a fill value", "set `fill_value`")),
         (false, true) => {
-            Err(("fill_value", "`fill_value` is the value of `strategy: constant` only", "write `strategy: constant`"))
+            Err(("fill_value", "`fill_value` applies only to `strategy: constant`", "set `strategy: constant`, or remove `fill_value`"))
         }
         _ => Ok(Value::Object(written)),
     }
@@ -113,7 +114,8 @@ impl Arguments for Impute {
 }
 
 impl Impute {
-    /// The value of `constant` as text: `Some(None)` for the other strategies, `None` after an error.
+    /// Returns the constant fill value as a string. Returns `Some(None)` for the other strategies, and `None` after
+    /// recording an error.
     fn given(&self, planner: &mut Planner<'_>) -> Option<Option<String>> {
         let (message, hint) = match (self.strategy, &self.fill_value) {
             (Strategy::Constant, Some(Value::Bool(v))) => return Some(Some(v.to_string())),
@@ -122,10 +124,10 @@ impl Impute {
                 let whole = v.as_i64().map(|i| i.to_string()).or_else(|| v.as_u64().map(|u| u.to_string()));
                 return Some(whole.or_else(|| v.as_f64().map(float)));
             }
-            (Strategy::Constant, None) => ("the strategy constant needs a value", "fill_value: 0"),
-            (Strategy::Constant, Some(_)) => ("the value must be a number, a text, true or false", "fill_value: 0"),
+            (Strategy::Constant, None) => ("`strategy: constant` requires a fill value", "fill_value: 0"),
+            (Strategy::Constant, Some(_)) => ("the fill value must be a number, a string or a boolean", "fill_value: 0"),
             (_, None) => return Some(None),
-            (_, Some(_)) => ("only the strategy constant takes a value", "strategy: constant"),
+            (_, Some(_)) => ("`fill_value` applies only to `strategy: constant`", "strategy: constant"),
         };
         planner.error("fill_value", message, hint);
         None
@@ -146,19 +148,20 @@ fn accepts(strategy: Strategy, given: Option<&str>, value: Option<&Value>, ty: T
 fn takes(strategy: Strategy, value: Option<&Value>) -> &'static str {
     match (strategy, value) {
         (Strategy::Mean | Strategy::Median, _) | (_, Some(Value::Number(_))) => "numeric columns",
-        (_, Some(Value::Bool(_))) => "bool columns",
-        (_, Some(_)) => "text columns, and dates and timestamps where the value is one",
+        (_, Some(Value::Bool(_))) => "boolean columns",
+        (_, Some(_)) => "string columns, or date and timestamp columns if the fill value is a date or timestamp",
         _ => "columns that are not encoded yet",
     }
 }
 
-/// Means and medians are floats; other values keep the column's type where it can hold them.
+/// Returns the column's type after imputation. Means and medians are floats. Other fill values preserve the type if it
+/// can represent them.
 fn filled_type(averages: bool, given: Option<&str>, ty: Type) -> Type {
     let keeps = !averages && !matches!(ty, Type::Decimal(..)) && given.is_none_or(|text| ty.holds(text));
     if keeps { ty } else { Type::Float64 }
 }
 
-/// The value from the training rows.
+/// Computes the fill value from the statistics of the training rows.
 fn found(strategy: Strategy, fill: &Fill, facts: &Facts<'_>) -> Result<String, NotFitted> {
     match strategy {
         Strategy::Mean => Ok(float(facts.moments(&fill.column)?.mean)),
@@ -167,7 +170,8 @@ fn found(strategy: Strategy, fill: &Fill, facts: &Facts<'_>) -> Result<String, N
     }
 }
 
-/// Highest count; of several the smallest value: by number where it is one, else bytewise.
+/// Returns the most frequent value. Ties go to the smallest value, compared numerically for numeric columns and
+/// bytewise otherwise.
 fn most_frequent(seen: &Seen, ty: Type) -> String {
     let top = seen.values.iter().map(|(_, n)| *n).max().unwrap_or_default();
     let tied = seen.values.iter().filter(|(_, n)| *n == top).map(|(v, _)| v);

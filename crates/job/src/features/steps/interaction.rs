@@ -1,4 +1,5 @@
-//! `interaction`: products of different columns, as scikit-learn's `PolynomialFeatures(interaction_only=True)`.
+//! The `interaction` step: products of distinct columns, like scikit-learn's
+//! `PolynomialFeatures(interaction_only=True)`.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -9,8 +10,8 @@ use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written
 
 pub const STEP: Step = Step {
     name: "interaction",
-    doc: "adds the products of different columns as `<one>_x_<other>`",
-    takes: Takes::Keys(&[COLUMNS, row("degree", Range::Whole(2, 5), Unsaid::Is("2"), "most columns of a product")], as_written),
+    doc: "adds interaction features: products of distinct columns, named `<one>_x_<other>`",
+    takes: Takes::Keys(&[COLUMNS, row("degree", Range::Whole(2, 5), Unsaid::Is("2"), "maximum number of columns in a product")], as_written),
     same: &["cross"],
     plan: planned::<Interaction>,
 };

@@ -1,4 +1,4 @@
-//! `keep`: only these columns stay features.
+//! The `keep` step: removes all features except the given columns.
 
 use super::drop::remove;
 use crate::features::plan::Planner;
@@ -6,7 +6,7 @@ use crate::features::step::{Arguments, COLUMNS, Columns, Planned, Step, Takes, a
 
 pub const STEP: Step = Step {
     name: "keep",
-    doc: "removes all other columns",
+    doc: "keeps these features and removes all others",
     takes: Takes::Keys(&[COLUMNS], as_written),
     same: &["VectorSlicer", "select_columns"],
     plan: planned::<Keep>,

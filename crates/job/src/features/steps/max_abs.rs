@@ -1,4 +1,5 @@
-//! `max_abs`: the largest absolute value of the training rows becomes 1 and zeros stay zeros, as scikit-learn's `MaxAbsScaler`.
+//! The `max_abs` step: scales by the maximum absolute value in the training rows and preserves zeros, like
+//! scikit-learn's `MaxAbsScaler`.
 
 use crate::features::facts::Statistic;
 use crate::features::plan::Planner;
@@ -7,7 +8,7 @@ use crate::features::step::{Arguments, COLUMNS, Columns, Planned, Step, Takes, a
 
 pub const STEP: Step = Step {
     name: "max_abs",
-    doc: "divides by the largest absolute value of the training rows; zeros stay zeros",
+    doc: "divides by the maximum absolute value in the training rows; zeros are preserved",
     takes: Takes::Keys(&[COLUMNS], as_written),
     same: &["MaxAbsScaler"],
     plan: planned::<MaxAbs>,

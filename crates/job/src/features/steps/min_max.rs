@@ -1,4 +1,4 @@
-//! `min_max`: the training rows' values between two ends, as scikit-learn's `MinMaxScaler`.
+//! The `min_max` step: scales the training range of each column to a given range, like scikit-learn's `MinMaxScaler`.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -13,11 +13,11 @@ const ENDS: Range =
 
 pub const STEP: Step = Step {
     name: "min_max",
-    doc: "(x − min) / (max − min) of the training rows, or the same between other ends",
+    doc: "scales to a range, by default as (x − min) / (max − min) with the minimum and maximum of the training rows",
     takes: Takes::Keys(
         &[
             COLUMNS,
-            row("range", ENDS, Unsaid::Is("[0, 1]"), "where the least and the largest value come to lie")
+            row("range", ENDS, Unsaid::Is("[0, 1]"), "the output values for the minimum and the maximum")
                 .same(&["feature_range"]),
         ],
         ascending,
@@ -42,7 +42,7 @@ fn ascending(written: Written) -> Result<Value, Refusal> {
     let ends = written.get("range").and_then(|range| serde_json::from_value::<[f64; 2]>(range.clone()).ok());
     match ends {
         Some([low, high]) if low < high => Ok(Value::Object(written)),
-        _ => Err(("range", "`range` is two numbers, the lower one first", "for example `range: [-1, 1]`")),
+        _ => Err(("range", "`range` must be two numbers in increasing order", "for example `range: [-1, 1]`")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Every feature step: a file and a line.
+//! Registry of feature steps. Each step is one file plus one entry in [`STEPS`].
 
 mod binarize;
 mod bucketize;

@@ -1,4 +1,4 @@
-//! `normalize`: the columns of each row as a vector of length 1, as scikit-learn's and Spark's `Normalizer`.
+//! The `normalize` step: scales each row to unit norm, like `Normalizer` in scikit-learn and Spark.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -11,9 +11,9 @@ use crate::features::types::Type;
 
 pub const STEP: Step = Step {
     name: "normalize",
-    doc: "divides the columns of each row by the length of the vector that they are",
+    doc: "treats the columns of each row as a vector and scales it to unit norm",
     takes: Takes::Keys(
-        &[COLUMNS, row("norm", Range::Word(&["l1", "l2", "max"]), Unsaid::Is("l2"), "what its length is")],
+        &[COLUMNS, row("norm", Range::Word(&["l1", "l2", "max"]), Unsaid::Is("l2"), "the norm to use")],
         as_written,
     ),
     same: &["Normalizer"],

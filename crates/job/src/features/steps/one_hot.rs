@@ -1,4 +1,4 @@
-//! `one_hot`: a slot per category seen in the training rows, as scikit-learn's `OneHotEncoder`.
+//! The `one_hot` step: one indicator feature per category in the training rows, like scikit-learn's `OneHotEncoder`.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -10,25 +10,24 @@ use crate::features::op::{Op, Slots, Unknown};
 use crate::features::plan::Planner;
 use crate::features::step::{Arguments, COLUMNS, Planned, Refusal, Step, Takes, Written, planned};
 
-/// Most categories of a column; more ask for `hash`.
+/// Maximum number of categories per column. Columns with more should use the `hash` step.
 pub const MOST_CATEGORIES: u64 = 100_000;
 
-/// What to do about more categories than trees are given. They read no hashed columns.
-const FEWER_CATEGORIES: &str = "drop it (columns.ignore), or make it coarser in `prepare`, as in \
-    CASE WHEN count(*) OVER (PARTITION BY c) < 100 THEN 'rare' ELSE c END; trees take no hashed columns";
+/// Hint for a native categorical feature with too many categories. Tree models do not support hashed columns.
+const FEWER_CATEGORIES: &str = "drop it (columns.ignore), or merge rare categories in `prepare`, as in CASE WHEN count(*) OVER (PARTITION BY c) < 100 THEN 'rare' ELSE c END; tree models do not support hashed columns";
 
 pub const STEP: Step = Step {
     name: "one_hot",
-    doc: "one slot for each category seen in training",
+    doc: "creates one indicator feature for each category seen in training",
     takes: Takes::Keys(
         &[
             COLUMNS,
-            row("drop", Range::Word(&["first"]), Unsaid::Depends("none"), "leaves the first category out"),
+            row("drop", Range::Word(&["first"]), Unsaid::Depends("none"), "drop the first category"),
             row(
                 "unknown",
                 Range::Word(&["zero", "error"]),
                 Unsaid::Is("zero"),
-                "what becomes of a category that training has not seen: no slot, or an error",
+                "how to handle a category not seen in training: encode it as all zeros, or fail",
             ),
         ],
         kept,
@@ -62,7 +61,7 @@ impl Arguments for OneHot {
     }
 }
 
-/// Categories as a learner takes them: one that training has not seen goes where missing values go.
+/// Plans the encoding of native categorical features. A category not seen in training is treated as a missing value.
 pub fn as_learnt(label: &str, columns: Vec<String>) -> Planned {
     slots(label, columns, Some(FEWER_CATEGORIES), false, Unknown::Zero)
 }

@@ -1,4 +1,4 @@
-//! `ordinal`: categories as 0, 1, 2 … in their order, as scikit-learn's `OrdinalEncoder`.
+//! The `ordinal` step: encodes categories as 0, 1, 2 and so on, like scikit-learn's `OrdinalEncoder`.
 
 use std::cmp::Reverse;
 
@@ -21,22 +21,22 @@ const LIST: Range = Range::Other(
 
 pub const STEP: Step = Step {
     name: "ordinal",
-    doc: "categories as 0, 1, 2 …, in an order that is given or that of their values",
+    doc: "encodes categories as 0, 1, 2 and so on, in a given order or in sorted order",
     takes: Takes::Keys(
         &[
             COLUMNS,
             row(
                 "order",
                 LIST,
-                Unsaid::Depends("numbers by size, text by its bytes"),
-                "the categories, the one of 0 first; frequency: the most frequent",
+                Unsaid::Depends("numeric order for integers, byte order otherwise"),
+                "the categories in order, starting with the one encoded as 0; `frequency` puts the most frequent first",
             )
             .same(&["categories"]),
             row(
                 "unknown",
                 Range::Word(&["missing", "error"]),
                 Unsaid::Is("missing"),
-                "what becomes of a category that is not among them",
+                "how to handle an unknown category",
             ),
         ],
         texts,
@@ -76,7 +76,7 @@ enum Unseen {
     Error,
 }
 
-/// The order as canonical texts.
+/// Validates `order` and converts its categories to canonical strings.
 fn texts(mut written: Written) -> Result<Value, Refusal> {
     let text = |value: &Value| match value {
         Value::String(text) => Some(text.clone()),
@@ -87,7 +87,7 @@ fn texts(mut written: Written) -> Result<Value, Refusal> {
     };
     let wrong = (
         "order",
-        "`order` is a list of categories, each of them once, or `frequency`",
+        "`order` must be a list of distinct categories, or `frequency`",
         "for example `order: [low, middle, high]`",
     );
     if let Some(order) = written.get_mut("order").filter(|order| !order.is_null() && order.as_str() != Some("frequency")) {
@@ -127,7 +127,7 @@ impl Arguments for Ordinal {
                     false => met.sort_unstable(),
                 }
                 if by_frequency {
-                    // Equally frequent ones stay in the order of their values.
+                    // The sort is stable, so equally frequent categories stay in sorted order.
                     met.sort_by_key(|(_, rows)| Reverse(*rows));
                 }
                 table.names = met.into_iter().map(|(name, _)| name).collect();

@@ -1,4 +1,4 @@
-//! `pca`: the directions in which the training rows differ most, as new columns, as scikit-learn's `PCA`.
+//! The `pca` step: principal component analysis, like scikit-learn's `PCA`.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{NAME, Range, Unsaid, row};
@@ -13,14 +13,14 @@ use crate::features::types::Type;
 
 pub const STEP: Step = Step {
     name: "pca",
-    doc: "principal components: the directions in which numbers vary most, as new columns in place of the old ones",
+    doc: "principal component analysis: replaces the columns with their projections onto the directions of greatest variance",
     takes: Takes::Keys(
         &[
             COLUMNS,
-            row("components", Range::Whole(1, MOST_COLUMNS as u64), Unsaid::Needed, "how many columns are made")
+            row("components", Range::Whole(1, MOST_COLUMNS as u64), Unsaid::Needed, "number of components")
                 .same(&["k", "n_components"]),
-            row("whiten", Range::Flag, Unsaid::Is("false"), "gives each component the variance 1"),
-            row("as", NAME, Unsaid::Is("pca"), "the new columns are called so, with _1, _2 …").same(&["output", "output_col"]),
+            row("whiten", Range::Flag, Unsaid::Is("false"), "scale each component to unit variance"),
+            row("as", NAME, Unsaid::Is("pca"), "prefix of the output columns, which end in _1, _2 and so on").same(&["output", "output_col"]),
         ],
         as_written,
     ),
@@ -42,11 +42,11 @@ impl Arguments for Pca {
         let Pca { columns, components, whiten, r#as: name } = self;
         let names = planner.numbers(&columns);
         if components > names.len() && !names.is_empty() {
-            let message = format!("{components} components of {} columns", names.len());
-            planner.error("components", message, "there are at most as many as columns");
+            let message = format!("cannot compute {components} components from {} columns", names.len());
+            planner.error("components", message, "`components` must not exceed the number of columns");
         }
         if names.len() > MOST_COLUMNS {
-            planner.error("columns", format!("{} columns", names.len()), format!("{MOST_COLUMNS} are possible"));
+            planner.error("columns", format!("too many columns: {}", names.len()), format!("the maximum is {MOST_COLUMNS}"));
         }
         for column in &names {
             planner.consume(column);

@@ -1,4 +1,5 @@
-//! `polynomial`: powers and products of columns up to a degree, as scikit-learn's `PolynomialFeatures(include_bias=False)`.
+//! The `polynomial` step: powers and products of columns up to a degree, like scikit-learn's
+//! `PolynomialFeatures(include_bias=False)`.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -9,14 +10,14 @@ use crate::features::plan::Planner;
 use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
 use crate::features::types::Type;
 
-/// Most new columns of a step.
+/// Maximum number of output columns per step.
 const MOST: usize = 20_000;
 
 pub const STEP: Step = Step {
     name: "polynomial",
-    doc: "adds powers and products of the columns as `<one>_pow2` and `<one>_x_<other>`",
+    doc: "adds powers and products of the columns, named `<one>_pow2` and `<one>_x_<other>`",
     takes: Takes::Keys(
-        &[COLUMNS, row("degree", Range::Whole(2, 5), Unsaid::Is("2"), "largest sum of a product's exponents")],
+        &[COLUMNS, row("degree", Range::Whole(2, 5), Unsaid::Is("2"), "maximum total degree of a product")],
         as_written,
     ),
     same: &["PolynomialFeatures", "PolynomialExpansion"],
@@ -36,10 +37,11 @@ impl Arguments for Polynomial {
     }
 }
 
-/// Adds the products of a degree of at least 2; no exponent is above `most`.
+/// Plans all products with a total degree from 2 to `degree` in which no exponent exceeds `max_exponent`.
 pub fn plan(planner: &mut Planner<'_>, columns: &[String], degree: u32, most: u32) -> Vec<Planned> {
     let names = planner.numbers(columns);
     let mut products: Vec<Vec<(String, u32)>> = vec![Vec::new()];
+    // Extend each product built so far with every allowed power of the next column.
     for name in &names {
         let so_far = products.len();
         for at in 0..so_far {
@@ -52,7 +54,7 @@ pub fn plan(planner: &mut Planner<'_>, columns: &[String], degree: u32, most: u3
         }
         if products.len() > MOST {
             let message = format!("{} columns have more than {MOST} products of degree {degree}", names.len());
-            planner.error("columns", message, "name fewer columns, or a lower degree");
+            planner.error("columns", message, "use fewer columns or a lower degree");
             return Vec::new();
         }
     }

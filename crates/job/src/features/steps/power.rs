@@ -1,4 +1,5 @@
-//! `power`: skewed numbers made as normal as a power can make them, as scikit-learn's `PowerTransformer`.
+//! The `power` step: a Box-Cox or Yeo-Johnson transform that makes skewed data more Gaussian, like scikit-learn's
+//! `PowerTransformer`.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -13,7 +14,7 @@ use crate::features::types::Type;
 
 pub const STEP: Step = Step {
     name: "power",
-    doc: "numbers bent by a power so that they are most like normal ones; then mean 0 and variance 1",
+    doc: "applies a power transform that makes the data more Gaussian, then standardizes it by default",
     takes: Takes::Keys(
         &[
             COLUMNS,
@@ -21,9 +22,9 @@ pub const STEP: Step = Step {
                 "method",
                 Range::Word(&["yeo-johnson", "box-cox"]),
                 Unsaid::Is("yeo-johnson"),
-                "yeo-johnson takes any numbers, box-cox only those above 0",
+                "yeo-johnson accepts any value; box-cox requires positive values",
             ),
-            row("standardize", Range::Flag, Unsaid::Is("true"), "mean 0 and variance 1 afterwards"),
+            row("standardize", Range::Flag, Unsaid::Is("true"), "standardize the result to mean 0 and variance 1"),
         ],
         as_written,
     ),
@@ -56,7 +57,8 @@ impl Arguments for PowerStep {
             match op {
                 Op::Power(power) => {
                     let found = facts.power(&power.column)?;
-                    // Standardizing cancels the origin. Otherwise it shows in the values, so it is used only if needed.
+                    // Standardizing cancels the origin. Otherwise the origin affects the output, so it is used only if
+                    // needed.
                     let needs_origin = !standardize && found.loses_precision(method);
                     (power.lambda, power.origin) = (found.lambda, found.origin.filter(|_| standardize || needs_origin));
                     if let Some(origin) = power.origin.filter(|_| needs_origin) {

@@ -1,5 +1,5 @@
-//! `quantile_bins`: numbers as the number of their bin, of about as many training rows each, as scikit-learn's
-//! `KBinsDiscretizer` with `strategy='quantile'`.
+//! The `quantile_bins` step: equal-frequency binning, like scikit-learn's `KBinsDiscretizer` with
+//! `strategy='quantile'`.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -10,16 +10,16 @@ use crate::features::op::{Bins, Op};
 use crate::features::plan::Planner;
 use crate::features::step::{Arguments, COLUMNS, Planned, Step, Takes, as_written, planned};
 
-/// Edges that lie closer than this make one bin, as in scikit-learn.
+/// Bins that are no wider than this are merged, as in scikit-learn.
 const CLOSEST: f64 = 1e-8;
 
 pub const STEP: Step = Step {
     name: "quantile_bins",
-    doc: "the index of a value's quantile bin. Edges are interpolated as in pandas `qcut`; Spark's `QuantileDiscretizer` uses observed values, so bins can differ",
+    doc: "replaces each value with the index of its quantile bin. Edges are interpolated as in pandas `qcut`; Spark's `QuantileDiscretizer` uses observed values, so bins can differ",
     takes: Takes::Keys(
         &[
             COLUMNS,
-            row("bins", Range::Whole(2, 1000), Unsaid::Is("5"), "how many; fewer where values repeat").same(&[
+            row("bins", Range::Whole(2, 1000), Unsaid::Is("5"), "number of bins; repeated values can result in fewer").same(&[
                 "n_bins",
                 "num_buckets",
                 "q",
@@ -47,7 +47,7 @@ impl Arguments for QuantileBins {
             if let Op::Bins(bins) = op {
                 let all = facts.quantiles(&bins.column)?;
                 let mut edges: Vec<f64> = all.windows(2).filter(|two| two[1] - two[0] > CLOSEST).map(|two| two[1]).collect();
-                // The last one is the largest value, which lies in the last bin.
+                // The last edge is the maximum, which belongs in the last bin.
                 edges.pop();
                 bins.edges = edges;
             }

@@ -1,4 +1,5 @@
-//! `quantile_transform`: numbers as their place among the training rows, as scikit-learn's `QuantileTransformer`.
+//! The `quantile_transform` step: maps values to a uniform or normal distribution, like scikit-learn's
+//! `QuantileTransformer`.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -12,12 +13,12 @@ use crate::features::types::Type;
 
 pub const STEP: Step = Step {
     name: "quantile_transform",
-    doc: "numbers as the share of the training rows below them, or as the normal value of that share: outliers lose their weight",
+    doc: "maps values to a uniform or normal distribution using quantiles of the training rows, which reduces the effect of outliers",
     takes: Takes::Keys(
         &[
             COLUMNS,
-            row("quantiles", Range::Whole(2, 10_000), Unsaid::Is("1000"), "points of the curve").same(&["n_quantiles"]),
-            row("output", Range::Word(&["uniform", "normal"]), Unsaid::Is("uniform"), "0 to 1, or as normal values, −5.2 to 5.2")
+            row("quantiles", Range::Whole(2, 10_000), Unsaid::Is("1000"), "number of quantiles to compute").same(&["n_quantiles"]),
+            row("output", Range::Word(&["uniform", "normal"]), Unsaid::Is("uniform"), "output distribution: uniform from 0 to 1, or normal from −5.2 to 5.2")
                 .same(&["output_distribution"]),
         ],
         as_written,

@@ -1,4 +1,4 @@
-//! `rename`: new names, all at once, so that two can be swapped.
+//! The `rename` step: renames columns simultaneously, so two names can be swapped.
 
 use std::collections::BTreeSet;
 
@@ -28,9 +28,9 @@ impl Arguments for Rename {
                 continue;
             }
             if new.is_empty() || !taken.insert(new.as_str()) {
-                planner.errors.push(JobError::at(&place, format!("`{new}` cannot be empty, nor the new name of two columns")));
+                planner.errors.push(JobError::at(&place, format!("invalid new name `{new}`: it must not be empty or be used for two columns")));
             } else if planner.frame.get(new).is_some() && !names.iter().any(|(o, _)| o == new) {
-                let error = JobError::at(&place, format!("a column `{new}` is already there"));
+                let error = JobError::at(&place, format!("column `{new}` already exists"));
                 planner.errors.push(error.hint("drop it first, or choose another name"));
             } else if let Some(at) = planner.frame.position(old) {
                 moved.push((at, new.clone()));

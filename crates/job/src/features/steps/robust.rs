@@ -1,4 +1,4 @@
-//! `robust`: median 0 and a distance of 1 between two quantiles, which outliers do not move, as scikit-learn's `RobustScaler`.
+//! The `robust` step: outlier-robust scaling by the median and a quantile range, like scikit-learn's `RobustScaler`.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -16,13 +16,13 @@ const TWO: Range = Range::Other(
 
 pub const STEP: Step = Step {
     name: "robust",
-    doc: "(x − median) / distance of two quantiles of the training rows, which outliers do not move",
+    doc: "(x − median) / quantile range of the training rows, which is robust to outliers",
     takes: Takes::Keys(
         &[
             COLUMNS,
-            row("quantiles", TWO, Unsaid::Is("[0.25, 0.75]"), "their probabilities"),
-            row("center", Range::Flag, Unsaid::Is("true"), "takes the median away").same(&["with_centering", "centre"]),
-            row("scale", Range::Flag, Unsaid::Is("true"), "divides by the distance").same(&["with_scaling"]),
+            row("quantiles", TWO, Unsaid::Is("[0.25, 0.75]"), "the lower and upper quantile of the range"),
+            row("center", Range::Flag, Unsaid::Is("true"), "subtract the median").same(&["with_centering", "centre"]),
+            row("scale", Range::Flag, Unsaid::Is("true"), "divide by the quantile range").same(&["with_scaling"]),
         ],
         ascending,
     ),
@@ -43,7 +43,7 @@ fn ascending(written: Written) -> Result<Value, Refusal> {
     let two = written.get("quantiles").and_then(|two| serde_json::from_value::<[f64; 2]>(two.clone()).ok());
     match two {
         Some([low, high]) if 0.0 <= low && low < high && high <= 1.0 => Ok(Value::Object(written)),
-        _ => Err(("quantiles", "`quantiles` are two shares, the lower one first", "for example `quantiles: [0.1, 0.9]`")),
+        _ => Err(("quantiles", "`quantiles` must be two numbers from 0 to 1 in increasing order", "for example `quantiles: [0.1, 0.9]`")),
     }
 }
 
@@ -53,7 +53,7 @@ impl Arguments for Robust {
         scaling::plan(planner, "robust", &columns, Statistic::Quantiles(vec![low, 0.5, high]), move |facts, column| {
             let found = facts.quantiles(column)?;
             let (median, distance) = (found[1], found[2] - found[0]);
-            // Where half of the values are one, the others keep their distance to it.
+            // If the quantile range is 0 because most values are equal, do not scale the column.
             Ok((if center { median } else { 0.0 }, if scale && distance > 0.0 { 1.0 / distance } else { 1.0 }))
         })
     }

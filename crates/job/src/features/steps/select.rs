@@ -1,5 +1,5 @@
-//! `select`: keeps the columns that a test finds to have something to do with the target, as scikit-learn's `SelectKBest` and its
-//! kin, or that vary at all.
+//! The `select` step: univariate feature selection by a statistical test, mutual information or variance, like
+//! scikit-learn's `SelectKBest` and related selectors.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -12,14 +12,14 @@ use crate::features::step::{Arguments, COLUMNS, Change, Planned, Refusal, Step, 
 use crate::features::supervised::TargetType;
 use crate::features::types::Type;
 
-/// Most values of a column of categories.
+/// Maximum number of categories per column.
 const MOST_VALUES: u64 = 10_000;
-/// Names in one warning.
+/// Maximum number of column names in one warning.
 const NAMED: usize = 10;
 
 pub const STEP: Step = Step {
     name: "select",
-    doc: "keeps the columns that have most to do with the target, by a test, and drops the others",
+    doc: "univariate feature selection: keeps the columns most associated with the target and drops the others",
     takes: Takes::Keys(
         &[
             COLUMNS,
@@ -27,15 +27,15 @@ pub const STEP: Step = Step {
                 "by",
                 Range::Word(&["test", "mutual_information", "variance"]),
                 Unsaid::Is("test"),
-                "test: χ² of categories and classes, else an F test; mutual_information: of categories and classes, numbers binned before; variance: population variance (Spark uses the sample variance), which needs no target",
+                "the scoring function. test: chi-squared for a categorical column and class labels, otherwise an F-test; mutual_information: for categorical columns and class labels (bin numeric columns first); variance: population variance (Spark uses the sample variance), which needs no target",
             )
             .same(&["score_func"]),
             TOP,
-            row("share", SHARE, Unsaid::Depends("none"), "keeps this share of the columns").same(&["percentile"]),
-            row("fpr", SHARE, Unsaid::Depends("none"), "keeps columns with a p-value below it"),
-            row("fdr", SHARE, Unsaid::Depends("none"), "the same, so that at most this share of those kept is expected to be there by chance (Benjamini and Hochberg 1995)"),
-            row("fwe", SHARE, Unsaid::Depends("none"), "the same, so that this is the chance that any of those kept is there by chance (Bonferroni)"),
-            row("above", FROM_0, Unsaid::Depends("none"), "keeps columns with a larger score").same(&["threshold"]),
+            row("share", SHARE, Unsaid::Depends("none"), "fraction of the columns to keep").same(&["percentile"]),
+            row("fpr", SHARE, Unsaid::Depends("none"), "false positive rate: keep columns with a p-value below this"),
+            row("fdr", SHARE, Unsaid::Depends("none"), "false discovery rate to control with the Benjamini-Hochberg procedure"),
+            row("fwe", SHARE, Unsaid::Depends("none"), "family-wise error rate to control with the Bonferroni correction"),
+            row("above", FROM_0, Unsaid::Depends("none"), "keep columns with a score above this").same(&["threshold"]),
             row("target_type", Range::Word(&["categorical", "continuous"]), Unsaid::Depends("from the task, or else from the column's type"), "whether a numeric target holds class labels, in a job without `train`")
                 .same(&["label_type"]),
         ],
@@ -46,9 +46,9 @@ pub const STEP: Step = Step {
 };
 
 const TOP: Param =
-    row("top", Range::Whole(1, 1 << 20), Unsaid::Depends("none"), "keeps so many columns").same(&["k", "num_top_features"]);
+    row("top", Range::Whole(1, 1 << 20), Unsaid::Depends("none"), "number of columns to keep").same(&["k", "num_top_features"]);
 
-/// Exactly one of the ways to say how many.
+/// Checks that exactly one selection criterion is set, and that it is compatible with `by`.
 fn kept(written: Written) -> Result<Value, Refusal> {
     let said: Vec<&str> = ["top", "share", "fpr", "fdr", "fwe", "above"]
         .into_iter()
@@ -57,10 +57,10 @@ fn kept(written: Written) -> Result<Value, Refusal> {
     let p = said.iter().any(|key| key.starts_with('f'));
     let by = written.get("by").and_then(Value::as_str);
     match said.len() {
-        0 => Err(("columns", "nothing says which columns are kept", "add `top: 10`, or one of share, fpr, fdr, fwe, above")),
-        1 if p && by != Some("test") => Err(("by", "has no p-values", "use `top`, `share` or `above`")),
+        0 => Err(("columns", "no selection criterion is set", "add `top: 10`, or one of share, fpr, fdr, fwe, above")),
+        1 if p && by != Some("test") => Err(("by", "this scoring function does not produce p-values", "use `top`, `share` or `above`")),
         1 => Ok(Value::Object(written)),
-        _ => Err(("columns", "several keys say which columns are kept", "leave one of top, share, fpr, fdr, fwe, above")),
+        _ => Err(("columns", "more than one selection criterion is set", "set only one of top, share, fpr, fdr, fwe, above")),
     }
 }
 
@@ -78,13 +78,13 @@ struct Select {
     target_type: Option<String>,
 }
 
-/// A column, its score, and its p-value where it has one.
+/// A column's name, score and p-value. The p-value is 0 if the scoring function has none.
 type Scored = (String, f64, f64);
 
 impl Arguments for Select {
     fn plan(self, planner: &mut Planner<'_>) -> Vec<Planned> {
         let fits = |ty: Type| ty.is_numeric_feature() || ty.is_category();
-        let takes = "columns of numbers or categories, not encoded yet";
+        let takes = "numeric or categorical columns that are not encoded yet";
         let own = |column: &Col| column.ty().is_some_and(fits);
         let names = planner.select(&self.columns, own, own, takes, false);
         let reminder = if self.by == "variance" { None } else { self.check_target(planner) };
@@ -97,7 +97,7 @@ impl Arguments for Select {
             _ => names.iter().filter(is_text).cloned().collect(),
         };
         if self.by == "variance" && !texts.is_empty() {
-            planner.error("columns", format!("`{}` is no number and has no variance", texts[0]), "name columns of numbers");
+            planner.error("columns", format!("cannot compute the variance of non-numeric column `{}`", texts[0]), "list only numeric columns");
         }
         let statistic =
             if self.by == "variance" { Statistic::Moments } else { Statistic::Relations { limit: MOST_VALUES, texts } };
@@ -132,6 +132,7 @@ impl Select {
         assumed.then(|| format!("treats target `{name}` as continuous; set `target_type: categorical` if it holds class labels"))
     }
 
+    /// Scores the columns and returns those that are not selected.
     fn left_out(&self, names: &[String], facts: &mut Facts<'_>) -> Result<Vec<String>, NotFitted> {
         let mut scored: Vec<Scored> = Vec::with_capacity(names.len());
         for name in names {
@@ -144,7 +145,7 @@ impl Select {
                 }
             });
         }
-        // By p-value where there are some: scores of different tests do not compare. Of equals the first column.
+        // Sort by p-value first, because scores of different tests are not comparable. Ties preserve the column order.
         scored.sort_by(|a, b| {
             let by_score = b.1.total_cmp(&a.1);
             if self.above.is_some() { by_score } else { a.2.total_cmp(&b.2).then(by_score) }
@@ -153,17 +154,17 @@ impl Select {
         if kept == 0 {
             let best =
                 scored.first().map(|(name, score, p)| format!("the best is `{name}` with a score of {score:.4} and p = {p:.4}"));
-            return Err(facts.refuse(&format!("no column is kept: {}", best.unwrap_or_default())));
+            return Err(facts.refuse(&format!("no column was selected: {}", best.unwrap_or_default())));
         }
         let out: Vec<String> = scored.drain(kept..).map(|(name, _, _)| name).collect();
         if !out.is_empty() {
             let more = if out.len() > NAMED { format!(" and {} more", out.len() - NAMED) } else { String::new() };
-            facts.say(&format!("leaves out {}{more}", out[..out.len().min(NAMED)].join(", ")));
+            facts.say(&format!("dropped {}{more}", out[..out.len().min(NAMED)].join(", ")));
         }
         Ok(out)
     }
 
-    /// How many of the columns, the best first, are kept.
+    /// Returns the number of columns to keep. `scored` must be sorted with the best column first.
     fn kept(&self, scored: &[Scored]) -> usize {
         let all = scored.len();
         let below = |limit: f64| scored.iter().filter(|(_, _, p)| *p < limit).count();

@@ -1,5 +1,5 @@
-//! `sql`: row-wise expressions that make new columns or replace old ones. Each expression sees what those before it made. It
-//! may read role columns, but never the target.
+//! The `sql` step: row-wise SQL expressions that create or replace columns. Each expression sees the results of earlier
+//! ones. It may read role columns, except for the target.
 
 use serde::Deserialize;
 
@@ -12,7 +12,7 @@ use crate::{ErrorKind, JobError};
 
 pub const STEP: Step = Step {
     name: "sql",
-    doc: "row-wise expressions; makes or replaces columns",
+    doc: "creates or replaces columns with row-wise SQL expressions",
     takes: Takes::Expressions,
     same: &["SQLTransformer", "expressions"],
     plan: planned::<Sql>,
@@ -35,7 +35,7 @@ impl Arguments for Sql {
 fn expression(planner: &mut Planner<'_>, column: &str, expression: &str) -> Option<Op> {
     let path = format!("{}.{column}", planner.place);
     if column.is_empty() {
-        planner.errors.push(JobError::at(path, "a column needs a name"));
+        planner.errors.push(JobError::at(path, "the column name is empty"));
         return None;
     }
     let planned = match planner.sql.plan(&path, expression, &planner.frame.inputs(), &planner.job.params) {
@@ -43,7 +43,7 @@ fn expression(planner: &mut Planner<'_>, column: &str, expression: &str) -> Opti
         Err(error) => {
             let error = explain(planner, &path, error);
             planner.errors.push(error);
-            // A column of an unknown type would only make errors that follow from this one.
+            // The column's type is now unknown, so suppress follow-up errors.
             planner.broken = true;
             return None;
         }
@@ -60,7 +60,7 @@ fn expression(planner: &mut Planner<'_>, column: &str, expression: &str) -> Opti
     }))
 }
 
-/// A column that exists but cannot be read is not "not found".
+/// Replaces a "not found" error with a more precise one if the column was removed or encoded.
 fn explain(planner: &Planner<'_>, path: &str, error: JobError) -> JobError {
     let ErrorKind::UnknownColumn(name) = &error.kind else { return error };
     let Some(col) = planner.frame.cols.iter().find(|c| c.name == *name) else { return error };
@@ -76,7 +76,7 @@ fn check_reads(planner: &mut Planner<'_>, path: &str, reads: &[String]) {
     for name in reads {
         if planner.frame.get(name).and_then(|c| c.role.as_deref()) == Some("target") {
             let error = JobError::at(path, format!("the expression reads the target `{name}`"));
-            planner.errors.push(error.hint("a feature made from the target cannot be computed when scoring"));
+            planner.errors.push(error.hint("a feature derived from the target cannot be computed when scoring"));
         }
     }
 }

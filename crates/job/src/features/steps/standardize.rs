@@ -1,4 +1,4 @@
-//! `standardize`: mean 0 and standard deviation 1, as scikit-learn's `StandardScaler`.
+//! The `standardize` step: scales to mean 0 and standard deviation 1, like scikit-learn's `StandardScaler`.
 
 use serde::Deserialize;
 use sheaf_learn::parameter::{Range, Unsaid, row};
@@ -13,8 +13,8 @@ pub const STEP: Step = Step {
     takes: Takes::Keys(
         &[
             COLUMNS,
-            row("center", Range::Flag, Unsaid::Is("true"), "takes the mean away").same(&["with_mean", "centre"]),
-            row("scale", Range::Flag, Unsaid::Is("true"), "divides by the standard deviation").same(&["with_std"]),
+            row("center", Range::Flag, Unsaid::Is("true"), "subtract the mean").same(&["with_mean", "centre"]),
+            row("scale", Range::Flag, Unsaid::Is("true"), "divide by the standard deviation").same(&["with_std"]),
         ],
         as_written,
     ),

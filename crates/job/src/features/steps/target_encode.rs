@@ -1,5 +1,7 @@
-//! `target_encode`: each category as the mean of the target where it stands, drawn towards the mean of all, as scikit-learn's
-//! `TargetEncoder`. What a training row gets was learnt from other rows, or the learner would read its target there.
+//! The `target_encode` step: replaces each category with its mean target, shrunk toward the global mean, like
+//! scikit-learn's `TargetEncoder`.
+//!
+//! Training rows are encoded by cross-fitting, so that a row's own target does not leak into its features.
 
 use serde::Deserialize;
 use serde_json::json;
@@ -18,25 +20,25 @@ use crate::features::types::Type;
 
 pub const STEP: Step = Step {
     name: "target_encode",
-    doc: "each category as the mean target of its rows, for training rows learnt from others (cross-fitted)",
+    doc: "replaces each category with its smoothed mean target; training rows are cross-fitted to prevent leakage",
     takes: Takes::Keys(
         &[
             COLUMNS,
             row(
                 "smoothing",
                 FROM_0,
-                Unsaid::Depends("by the variance within the category"),
-                "rows of the overall mean that each category has beside its own",
+                Unsaid::Depends("estimated from the variance within the category"),
+                "weight of the global mean, as a number of rows added to each category",
             )
             .same(&["smooth", "m"]),
             row(
                 "folds",
                 Range::Whole(2, 20),
                 Unsaid::Is("5"),
-                "a training row gets what the rows outside its fold say; in a split by time, those before it",
+                "number of cross-fitting folds; a training row is encoded from the other folds, or from the earlier folds in a time-based split",
             )
             .same(&["cv"]),
-            row("suffix", NAME, Unsaid::Depends("none: the column is replaced"), "makes a new column of that name's end"),
+            row("suffix", NAME, Unsaid::Depends("none: the column is replaced"), "write the result to a new column whose name ends in this suffix"),
         ],
         as_written,
     ),
@@ -68,7 +70,8 @@ impl Arguments for TargetEncode {
     }
 }
 
-/// Plans numbers that are learnt from the target where each category stands, and where all do. With a suffix they are new columns.
+/// Plans a cross-fitted encoding. `encode` computes a category's value from its target statistics and those of all
+/// rows. With a suffix, the results are new columns.
 pub(super) fn plan(
     planner: &mut Planner<'_>,
     label: &str,
@@ -87,7 +90,7 @@ pub(super) fn plan(
         ops.push(Op::Table(Table { output, ..Table::of(name) }));
     }
     let seed = planner.job.seed;
-    // By time a row is encoded by those before it, else by those of other folds.
+    // In a time-based split, a row is encoded from the earlier folds. Otherwise it is encoded from all other folds.
     let cuts = match &planner.job.split {
         Some(Split::Time(split)) => split.cuts(folds),
         _ => Vec::new(),
@@ -116,7 +119,7 @@ pub(super) fn plan(
     })]
 }
 
-/// There must be a target, and one whose mean says something.
+/// Records an error unless the job has a target whose mean is meaningful.
 fn refuse_without_target(planner: &mut Planner<'_>) {
     let job = planner.job;
     if refuse_unsupervised(planner) {
@@ -127,8 +130,8 @@ fn refuse_without_target(planner: &mut Planner<'_>) {
             // Class labels have a mean only if they are binary, which is checked when they are read.
             planner.resolve_target("columns", TargetType::Binary);
         } else {
-            let hint = "encode the column by one_hot or count_encode, or leave it to a learner of trees";
-            planner.error("columns", "a target of many classes has no mean", hint);
+            let hint = "encode the column with one_hot or count_encode, or pass it unencoded to a tree model";
+            planner.error("columns", "target encoding does not support multiclass targets", hint);
         }
     }
 }
@@ -145,13 +148,14 @@ pub(super) fn refuse_unsupervised(planner: &mut Planner<'_>) -> bool {
     unsupervised
 }
 
-/// What the rows of some folds say of each category.
+/// Computes the encoding of each category from the folds for which `use_fold` returns true.
 fn numbers(seen: &ColumnTargets, of: &dyn Fn(usize) -> bool, encode: &dyn Fn(Tally, Tally) -> f64) -> Numbers {
     let sum =
         |folds: &ByFold| -> Tally { folds.0.iter().enumerate().filter(|(fold, _)| of(*fold)).map(|(_, tally)| *tally).sum() };
     let mut all = sum(&seen.all);
     if all.weight == 0.0 {
-        // Of so few rows that they stand in one fold, and of the first by time: no category is known, and all get one mean.
+        // The selected folds are empty. This happens if all rows are in one fold, and for the first fold of a
+        // time-based split. All categories then get the same mean, taken from the first non-empty fold.
         all = seen.all.0.iter().copied().find(|tally| tally.weight > 0.0).unwrap_or_default();
     }
     let number = |folds: &ByFold| encode(sum(folds), all);
@@ -162,8 +166,10 @@ fn numbers(seen: &ColumnTargets, of: &dyn Fn(usize) -> bool, encode: &dyn Fn(Tal
     }
 }
 
-/// The mean of a category, drawn towards the mean of all. Without a smoothing, by equations 5 and 6 of D. Micci-Barreca, "A
-/// preprocessing scheme for high-cardinality categorical attributes in classification and prediction problems" (2001).
+/// Returns the mean target of a category, shrunk toward the global mean.
+///
+/// If `smoothing` is `None`, the shrinkage follows equations 5 and 6 of D. Micci-Barreca, "A preprocessing scheme for
+/// high-cardinality categorical attributes in classification and prediction problems" (2001).
 fn encoded(own: Tally, all: Tally, smoothing: Option<f64>) -> f64 {
     if own.weight == 0.0 {
         return all.mean;
@@ -175,11 +181,11 @@ fn encoded(own: Tally, all: Tally, smoothing: Option<f64>) -> f64 {
             between / (between + own.deviation / own.weight)
         }
     };
-    // Both variances are 0 where the target is constant.
+    // The weight is NaN if the target is constant, because both variances are then 0.
     if share.is_nan() { all.mean } else { share * own.mean + (1.0 - share) * all.mean }
 }
 
-/// The parameters of the program that measures it.
+/// Returns the parameters of the distributed algorithm that computes the target statistics.
 pub(crate) fn params(limit: u64, folds: u32, seed: u64, cuts: &[i64]) -> serde_json::Value {
     json!({"limit": limit, "folds": folds, "seed": seed, "cuts": cuts, "purpose": crate::features::op::CROSSED})
 }

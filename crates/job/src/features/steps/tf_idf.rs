@@ -1,4 +1,4 @@
-//! `tf_idf`: terms of a text by how often it has them and how few others do, as scikit-learn's `TfidfVectorizer`.
+//! The `tf_idf` step: term frequency times inverse document frequency, like scikit-learn's `TfidfVectorizer`.
 
 use serde::Deserialize;
 use sheaf_learn::math;
@@ -11,7 +11,7 @@ use crate::features::words::{LOWERCASE, NGRAMS, NORM, PATTERN, STOP_WORDS, Spoke
 
 pub const STEP: Step = Step {
     name: "tf_idf",
-    doc: "one slot for each term of the training texts: more for what a text repeats, less for what many texts have",
+    doc: "TF-IDF: one feature for each term of the training vocabulary, weighted up by its count in the text and down by the number of texts that contain it",
     takes: Takes::Keys(
         &[
             COLUMNS,
@@ -26,11 +26,11 @@ pub const STEP: Step = Step {
                 "idf",
                 Range::Word(&["smooth", "plain", "spark"]),
                 Unsaid::Is("smooth"),
-                "weight of a term that d of n texts have. smooth: ln((1+n)/(1+d)) + 1; plain: ln(n/d) + 1; spark: ln((1+n)/(1+d))",
+                "IDF formula for a term that occurs in d of n texts. smooth: ln((1+n)/(1+d)) + 1; plain: ln(n/d) + 1; spark: ln((1+n)/(1+d))",
             ),
-            row("sublinear", Range::Flag, Unsaid::Is("false"), "1 + ln of the count in place of the count")
+            row("sublinear", Range::Flag, Unsaid::Is("false"), "use 1 + ln(count) instead of the count")
                 .same(&["sublinear_tf"]),
-            row("norm", NORM, Unsaid::Is("l2"), "length that a text's vector is divided by"),
+            row("norm", NORM, Unsaid::Is("l2"), "the norm used to normalize each text's vector"),
         ],
         as_written,
     ),

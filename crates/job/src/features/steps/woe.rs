@@ -1,4 +1,5 @@
-//! `woe`: each category as its weight of evidence, ln(share of all positives / share of all negatives), as scoring cards have it.
+//! The `woe` step: weight-of-evidence encoding, as used in credit scorecards. Each category becomes ln(its fraction of
+//! all positives / its fraction of all negatives).
 
 use serde::Deserialize;
 use sheaf_learn::math;
@@ -12,14 +13,14 @@ use crate::features::supervised::TargetType;
 
 pub const STEP: Step = Step {
     name: "woe",
-    doc: "each category as its weight of evidence, for training rows learnt from others (cross-fitted)",
+    doc: "replaces each category with its weight of evidence; training rows are cross-fitted to prevent leakage",
     takes: Takes::Keys(
         &[
             COLUMNS,
-            row("regularization", FROM_0, Unsaid::Is("1"), "positives and negatives that each category has beside its own")
+            row("regularization", FROM_0, Unsaid::Is("1"), "pseudo-count of positives and of negatives added to each category")
                 .same(&["smoothing"]),
-            row("folds", Range::Whole(2, 20), Unsaid::Is("5"), "as in `target_encode`").same(&["cv"]),
-            row("suffix", NAME, Unsaid::Depends("none: the column is replaced"), "makes a new column of that name's end"),
+            row("folds", Range::Whole(2, 20), Unsaid::Is("5"), "number of cross-fitting folds, as in `target_encode`").same(&["cv"]),
+            row("suffix", NAME, Unsaid::Depends("none: the column is replaced"), "write the result to a new column whose name ends in this suffix"),
         ],
         as_written,
     ),
@@ -43,8 +44,8 @@ impl Arguments for Woe {
         if supervised && planner.resolve_target("columns", TargetType::Binary).is_some_and(|found| found != TargetType::Binary) {
             planner.error(
                 "columns",
-                "evidence is for or against one of two classes",
-                "take `target_encode` for a target of numbers",
+                "weight of evidence requires a binary target",
+                "use `target_encode` for a continuous target",
             );
         }
         let regularization = self.regularization;
@@ -53,7 +54,7 @@ impl Arguments for Woe {
     }
 }
 
-/// As category_encoders' `WOEEncoder`; a category that is not there says nothing.
+/// Returns the weight of evidence, as `WOEEncoder` in category_encoders computes it. A category without rows gets 0.
 fn evidence(own: Tally, all: Tally, regularization: f64) -> f64 {
     if own.weight == 0.0 {
         return 0.0;
@@ -61,6 +62,6 @@ fn evidence(own: Tally, all: Tally, regularization: f64) -> f64 {
     let share = |own: f64, all: f64| (own + regularization) / (all + 2.0 * regularization);
     let positives = share(own.weight * own.mean, all.weight * all.mean);
     let negatives = share(own.weight * (1.0 - own.mean), all.weight * (1.0 - all.mean));
-    // Without regularization a category of one class would be infinite.
+    // Without regularization, a category with only one class would be infinite, so clamp both fractions.
     math::ln(positives.max(f64::MIN_POSITIVE)) - math::ln(negatives.max(f64::MIN_POSITIVE))
 }

@@ -1,4 +1,5 @@
-//! `word2vec`: a text as the mean of the vectors that its words have learnt from their neighbours, as Spark's `Word2Vec`.
+//! The `word2vec` step: trains word embeddings and represents each text by the mean of its word vectors, like Spark's
+//! `Word2Vec`.
 
 use std::sync::Arc;
 
@@ -16,27 +17,27 @@ use crate::features::words::{LOWERCASE, PATTERN, STOP_WORDS, Several, analysis, 
 
 pub const STEP: Step = Step {
     name: "word2vec",
-    doc: "a text as the mean of its words' vectors, learnt by skip-gram: `<column>_1`, `<column>_2` and so on",
+    doc: "trains skip-gram word embeddings and encodes each text as the mean of its word vectors: `<column>_1`, `<column>_2` and so on",
     takes: Takes::Keys(
         &[
             COLUMNS,
             LOWERCASE,
             PATTERN,
             STOP_WORDS,
-            row("vector_size", Range::Whole(1, 1024), Unsaid::Is("100"), "numbers of a vector").same(&["size", "dim"]),
-            row("window", Range::Whole(1, 100), Unsaid::Is("5"), "most neighbours on each side of a word").same(&["window_size"]),
-            row("min_count", Range::Whole(0, u64::MAX), Unsaid::Is("5"), "fewest times that the training texts have a word"),
+            row("vector_size", Range::Whole(1, 1024), Unsaid::Is("100"), "number of embedding dimensions").same(&["size", "dim"]),
+            row("window", Range::Whole(1, 100), Unsaid::Is("5"), "maximum number of context words on each side of a word").same(&["window_size"]),
+            row("min_count", Range::Whole(0, u64::MAX), Unsaid::Is("5"), "minimum number of occurrences of a word in the training texts"),
             row(
                 "max_terms",
                 Range::Whole(1, MOST_WORDS as u64),
-                Unsaid::Depends("as many as fit into 4,000,000 numbers"),
-                "most words: those that stand there most often",
+                Unsaid::Depends("as many as fit in 4,000,000 embedding values"),
+                "maximum vocabulary size; the most frequent words are kept",
             )
             .same(&["max_final_vocab"]),
-            row("negative", Range::Whole(1, 100), Unsaid::Is("5"), "words that are drawn against each neighbour"),
-            row("sample", PART, Unsaid::Is("0.001"), "words with a larger share of all are thinned out while learning; 0: none"),
-            row("epochs", Range::Whole(1, 1000), Unsaid::Is("5"), "passes over the training texts").same(&["max_iter"]),
-            row("learning_rate", SHARE, Unsaid::Is("0.025"), "length of the first steps; it falls to 0")
+            row("negative", Range::Whole(1, 100), Unsaid::Is("5"), "number of negative samples per context word"),
+            row("sample", PART, Unsaid::Is("0.001"), "words with a higher relative frequency are downsampled during training; 0 disables this"),
+            row("epochs", Range::Whole(1, 1000), Unsaid::Is("5"), "number of passes over the training texts").same(&["max_iter"]),
+            row("learning_rate", SHARE, Unsaid::Is("0.025"), "initial learning rate, which decays to 0")
                 .same(&["step_size", "alpha"]),
         ],
         as_written,
@@ -69,8 +70,8 @@ impl Arguments for Word2Vec {
         let room = MOST_WORDS.min(MOST_NUMBERS / self.vector_size.saturating_mul(columns.len()).max(1));
         let (most_words, is_said) = (self.max_terms.unwrap_or(room), self.max_terms.is_some());
         if most_words > room {
-            let message = format!("the vectors of {most_words} words a column have more than {MOST_NUMBERS} numbers");
-            planner.error("max_terms", message, format!("write at most {room}, or lower `vector_size`"));
+            let message = format!("the embeddings of {most_words} words per column would exceed the limit of {MOST_NUMBERS} values");
+            planner.error("max_terms", message, format!("set it to at most {room}, or lower `vector_size`"));
         }
         let mut all = Vec::new();
         for column in columns {
@@ -99,7 +100,8 @@ impl Arguments for Word2Vec {
     }
 }
 
-/// Words that find no room deserve a look, unless the job says how many it wants.
+/// Stores the trained embeddings in the operation. Warns if the vocabulary was truncated, unless the job set
+/// `max_terms` itself.
 fn fit(op: &mut Op, facts: &mut Facts<'_>, is_said: bool) -> Result<(), NotFitted> {
     let Op::Embed(embed) = op else { return Ok(()) };
     let found = facts.word_vectors(&embed.column)?;
@@ -107,7 +109,7 @@ fn fit(op: &mut Op, facts: &mut Facts<'_>, is_said: bool) -> Result<(), NotFitte
     embed.vectors = Arc::new(found.vectors.clone());
     if left_out > 0 && !is_said {
         let what =
-            format!("has vectors for {kept} words and no room for {left_out} rarer ones; a lower `vector_size` makes room");
+            format!("has embeddings for {kept} words, and {left_out} rarer words exceeded the size limit; lower `vector_size` to include more");
         facts.warn(&embed.column, &what);
     }
     Ok(())

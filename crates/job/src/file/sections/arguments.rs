@@ -1,4 +1,4 @@
-//! Reads what steps and checks take from the rows of their tables, and makes its JSON Schema.
+//! Table-driven parsing of the arguments of feature steps and checks. Also generates their JSON Schema.
 
 use serde_json::{Value, json};
 use sheaf_learn::parameter::{Param, Range, Unsaid, properties};
@@ -8,17 +8,17 @@ use crate::file::read::{Reader, join};
 use crate::file::suggest::{did_you_mean, folded};
 use crate::file::yaml::{Entry, Node, Yaml, shorten};
 
-/// Whose arguments are read.
+/// The step or check whose arguments are being parsed.
 pub struct Owner {
     /// Its name in job files.
     pub name: &'static str,
-    /// Keys of other tools that are said otherwise, with the answer.
+    /// Keys from other tools that have no direct equivalent, each with the hint to show.
     pub foreign: &'static [(&'static str, &'static str)],
-    /// Keys that are reserved and do not work yet.
+    /// Reserved keys, which are not supported yet.
     pub later: &'static [&'static str],
 }
 
-/// What is written of the keys of a step or a check.
+/// Parses the arguments of a step or check against its parameter definitions, and fills in defaults.
 pub fn arguments(reader: &mut Reader<'_>, owner: &Owner, rows: &'static [Param], node: &Node, at: &str) -> Option<Written> {
     let before = reader.diagnostics.len();
     let mut args = Written::new();
@@ -32,23 +32,24 @@ pub fn arguments(reader: &mut Reader<'_>, owner: &Owner, rows: &'static [Param],
             if let Some(value) = value(reader, row, &entry.value, &own)
                 && args.insert(row.name.into(), value).is_some()
             {
-                let message = format!("`{}` and another key both say `{}`", shorten(&entry.key), row.name);
+                let message = format!("`{}` and another key both set `{}`", shorten(&entry.key), row.name);
                 reader.error(entry.place, &own, message).help("keep one of them");
             }
         }
     } else if matches!(rows[0].unsaid, Unsaid::Depends(_)) {
         let keys: Vec<&str> = rows.iter().map(|row| row.name).collect();
-        reader.expected(node, at, "a map").help(format!("it takes: {}", keys.join(", ")));
+        reader.expected(node, at, "a map").help(format!("valid keys: {}", keys.join(", ")));
     } else if let Some(value) = value(reader, &rows[0], node, at) {
         args.insert(rows[0].name.into(), value);
     }
-    // Errors of the coordinator call the new column of `hash` its output.
+    // The coordinator's errors refer to the `as` key of `hash` by its stored name, `output`.
     if let Some(place) = reader.spans.get(&join(at, "as")) {
         reader.spans.insert(join(at, "output"), place);
     }
     if reader.diagnostics.len() > before {
         return None;
     }
+    // Fill in defaults, and report missing required parameters.
     for row in rows {
         match row.unsaid.value() {
             _ if args.contains_key(row.name) => {}
@@ -59,7 +60,7 @@ pub fn arguments(reader: &mut Reader<'_>, owner: &Owner, rows: &'static [Param],
                 let place = reader.place(at, node);
                 let what = if row.range == Range::Columns { row.doc.to_owned() } else { row.range.expected() };
                 let hint = format!("write `{}: {{{}}}`, with {what}", owner.name, keys.join(", "));
-                reader.error(place, &join(at, row.name), format!("`{at}` needs `{}`", row.name)).help(hint);
+                reader.error(place, &join(at, row.name), format!("`{at}` requires `{}`", row.name)).help(hint);
             }
             None => drop(args.insert(row.name.into(), Value::Null)),
         }
@@ -67,14 +68,14 @@ pub fn arguments(reader: &mut Reader<'_>, owner: &Owner, rows: &'static [Param],
     (reader.diagnostics.len() == before).then_some(args)
 }
 
-/// The row of a key, ours or another tool's.
+/// Finds the parameter that a key refers to by name or alias. Records an error if there is none.
 fn key(reader: &mut Reader<'_>, owner: &Owner, rows: &'static [Param], entry: &Entry, at: &str) -> Option<&'static Param> {
     let (name, at) = (shorten(&entry.key), join(at, &entry.key));
     if let Some(row) = rows.iter().find(|row| row.name == entry.key) {
         return Some(row);
     }
     if let Some(row) = rows.iter().find(|row| row.is_called(&entry.key)) {
-        reader.note(entry.place, &at, format!("`{name}` is `{}` here", row.name));
+        reader.note(entry.place, &at, format!("`{name}` is treated as `{}`", row.name));
         return Some(row);
     }
     if let Some((_, answer)) = owner.foreign.iter().find(|(known, _)| folded(known) == folded(&entry.key)) {
@@ -88,7 +89,7 @@ fn key(reader: &mut Reader<'_>, owner: &Owner, rows: &'static [Param], entry: &E
     None
 }
 
-/// The value of a key, if it lies in its range.
+/// Reads the value of a parameter and validates it against the parameter's range.
 pub fn value(reader: &mut Reader<'_>, row: &Param, node: &Node, at: &str) -> Option<Value> {
     match row.range {
         Range::Columns => patterns(reader, node, at),
@@ -117,7 +118,7 @@ pub fn value(reader: &mut Reader<'_>, row: &Param, node: &Node, at: &str) -> Opt
     }
 }
 
-/// Names, `*`, `prefix_*` and `-name`.
+/// Reads column patterns: names, `*`, `prefix_*` and `-name`.
 fn patterns(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<Value> {
     let columns = reader.names(node, at)?;
     let items = reader.items(node, at);
@@ -126,16 +127,17 @@ fn patterns(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<Value> {
         if body.is_empty() || body.trim_end_matches('*').contains('*') || body.ends_with("**") {
             let place = reader.place(at, item);
             reader
-                .error(place, at, format!("`{}` selects no columns", shorten(pattern)))
-                .help("use a name, \"*\", \"prefix_*\" or \"-name\"; a star stands at the end only");
+                .error(place, at, format!("`{}` is not a valid column pattern", shorten(pattern)))
+                .help("use a name, \"*\", \"prefix_*\" or \"-name\"; a wildcard is allowed only at the end");
             return None;
         }
     }
-    // Whether `-name` is an exclusion or the name of a column is decided when the columns are known.
+    // `-name` may be an exclusion or the name of a column. That is decided once the columns are known.
     Some(columns.into())
 }
 
-/// JSON Schema of the keys. Where only the first must be said, it may stand alone.
+/// Returns the JSON Schema for a list of parameters. If no parameter other than the first is required, its value may be
+/// given without the key.
 pub fn schema_of(rows: &[Param]) -> Value {
     let required: Vec<&str> = rows.iter().filter(|row| row.unsaid == Unsaid::Needed).map(|row| row.name).collect();
     let long = json!({"type": "object", "required": required, "additionalProperties": false, "properties": properties(rows)});

@@ -1,5 +1,7 @@
-//! `checks`: expectations on the rows of a table. One kind each, with name, severity, table and condition; what a kind takes
-//! is in its row of [`KINDS`].
+//! Parser for the `checks` section: data quality checks on the rows of a table.
+//!
+//! Each entry has one kind of check and an optional name, severity, table and filter. [`KINDS`] defines the parameters
+//! of each kind.
 
 use std::sync::LazyLock;
 
@@ -13,10 +15,10 @@ use crate::file::read::{Fields, Grammar, Reader, join};
 use crate::file::yaml::{Entry, Node, Yaml, shorten};
 use crate::{Check, Job, Rule, Severity};
 
-/// Keys beside the kind.
+/// Keys that every check accepts in addition to its kind.
 const OWN: &[&str] = &["name", "severity", "table", "where"];
 
-/// Kinds that are reserved.
+/// Reserved kinds of check, which are not supported yet.
 const LATER: &[&str] = &[];
 
 const PEERS: &[(&str, &str)] = &[
@@ -26,10 +28,11 @@ const PEERS: &[(&str, &str)] = &[
     ("expect_column_distinct_values_to_be_in_set", "write `in_set`"),
 ];
 
-/// Names of the kinds, and what may stand beside them.
+/// The names of all kinds of check, plus the common keys.
 static KEYS: LazyLock<Vec<&str>> = LazyLock::new(|| KINDS.iter().map(|kind| kind.name).chain(OWN.iter().copied()).collect());
 
-/// What other tools call the kinds, and keys of kinds: `{sql: SELECT …, max: 0}` is understood.
+/// Keys that are accepted but not suggested: aliases of the kinds, and their parameters, which may be written next to
+/// the kind as in `{sql: SELECT …, max: 0}`.
 static UNDERSTOOD: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let of = |kind: &'static Kind| kind.same.iter().copied().chain(kind.keys.iter().map(|key| key.name));
     KINDS.iter().flat_map(of).collect()
@@ -56,10 +59,11 @@ pub fn read(reader: &mut Reader<'_>, node: &Node) -> Vec<Check> {
         }
         checks.push(check);
     }
+    // Make the default names unique by appending a number.
     for index in unnamed {
         let base = checks[index].name.clone();
         let free = (1..).map(|n| if n == 1 { base.clone() } else { format!("{base} #{n}") });
-        let name = free.into_iter().find(|n| taken.iter().all(|(t, _)| t != n)).expect("the numbers do not end");
+        let name = free.into_iter().find(|n| taken.iter().all(|(t, _)| t != n)).expect("the sequence of candidate names is infinite");
         taken.push((name.clone(), Place::default()));
         checks[index].name = name;
     }
@@ -68,13 +72,13 @@ pub fn read(reader: &mut Reader<'_>, node: &Node) -> Vec<Check> {
 
 fn explicit_name(reader: &mut Reader<'_>, name: &str, place: Place, at: &str, taken: &mut Vec<(String, Place)>) {
     if let Some((_, first)) = taken.iter().find(|(t, _)| t == name) {
-        let message = format!("two checks are named `{}`; the first on line {}", shorten(name), first.line);
-        reader.error(place, &format!("{at}.name"), message).help("names must differ");
+        let message = format!("duplicate check name `{}`; it is first used on line {}", shorten(name), first.line);
+        reader.error(place, &format!("{at}.name"), message).help("give each check a unique name");
     }
     taken.push((name.to_owned(), place));
 }
 
-/// The check, with the place of its name if it was given.
+/// Parses one check. Also returns the location of its name, if the name was given explicitly.
 fn check(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<(Check, Option<Place>)> {
     let node = &spelt_out(node);
     let fields = reader.fields(node, at, &grammar())?;
@@ -92,17 +96,17 @@ fn check(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<(Check, Optio
         None => (default_name(&rule), None),
     };
     let (filter, table) = (all_or_none(filter)?, all_or_none(table)?);
-    // What is said where it is so anyway is left out, as it was before tables could be named.
+    // Omit the default table, so that the stored job is the same as before `table` was introduced.
     let table = table.filter(|table| table != "prepared");
     Some((Check { name, severity: severity?, filter, table, rule }, named_at))
 }
 
-/// Whether a kind says something where nothing is written of it.
+/// Returns whether a check can be written without arguments.
 fn stands_alone(kind: &Kind) -> bool {
     matches!(kind.keys[0].unsaid, Unsaid::Is(_))
 }
 
-/// `- no_look_ahead` is `- {no_look_ahead: {}}`: a kind that needs nothing may stand alone.
+/// Expands the shorthand `- no_look_ahead` to `- {no_look_ahead: {}}`.
 fn spelt_out(node: &Node) -> Node {
     let Yaml::Scalar { text, .. } = &node.value else { return node.clone() };
     match called(text).filter(|kind| stands_alone(kind)) {
@@ -115,7 +119,8 @@ fn spelt_out(node: &Node) -> Node {
     }
 }
 
-/// Whether features look ahead is checked by itself where tables say when their rows were known.
+/// Adds a `no_look_ahead` check to a training job whose tables have `time` columns, unless the job configures one.
+/// Removes the check if it is disabled.
 pub fn by_itself(reader: &mut Reader<'_>, job: &mut Job) {
     let is_one = |check: &Check| check.rule.kind == no_look_ahead::NAME;
     let asked = job.checks.iter().any(is_one);
@@ -126,7 +131,7 @@ pub fn by_itself(reader: &mut Reader<'_>, job: &mut Job) {
     }
     if job.columns.key.is_empty() {
         let place = reader.spans.get("tables").unwrap_or_default();
-        reader.note(place, "tables", "whether features look ahead is not checked: rows have no key (`columns: {key: …}`)");
+        reader.note(place, "tables", "the check for look-ahead leakage is skipped because no key column is set (`columns: {key: …}`)");
         return;
     }
     let Some(kind) = called(no_look_ahead::NAME) else { return };
@@ -135,7 +140,7 @@ pub fn by_itself(reader: &mut Reader<'_>, job: &mut Job) {
     job.checks.push(Check { name: kind.name.to_owned(), severity: Severity::Fail, filter: None, table: None, rule });
 }
 
-/// `None` if something was given and refused.
+/// Returns `None` if an optional value was given but is invalid.
 fn all_or_none(given: Option<Option<String>>) -> Option<Option<String>> {
     match given {
         Some(given) => given.map(Some),
@@ -153,7 +158,7 @@ fn rule(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Rule> {
         [(entry, kind)] => (*entry, *kind),
         [] => {
             if !fields.refused {
-                let message = format!("`{}` has no kind of check", fields.path);
+                let message = format!("`{}` does not specify a kind of check", fields.path);
                 let names: Vec<&str> = KINDS.iter().map(|kind| kind.name).collect();
                 reader.error(fields.place, &fields.path, message).help(format!("one of: {}", names.join(", ")));
             }
@@ -167,7 +172,7 @@ fn rule(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Rule> {
     };
     let at = fields.at(kind.name);
     if entry.key != kind.name {
-        reader.note(entry.place, &at, format!("`{}` is `{}` here", shorten(&entry.key), kind.name));
+        reader.note(entry.place, &at, format!("`{}` is treated as `{}`", shorten(&entry.key), kind.name));
         let place = reader.spans.get(&fields.at(&entry.key)).unwrap_or(entry.place);
         reader.spans.insert(&at, place);
     }
@@ -184,15 +189,16 @@ fn rule(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Rule> {
     }
 }
 
-/// The value of the kind with those of its keys that were written beside it.
+/// Returns the check's arguments, merged with any of its parameters that were written next to the kind instead of
+/// inside it.
 fn with_keys_beside(reader: &mut Reader<'_>, fields: &Fields<'_>, entry: &Entry, kind: &'static Kind) -> Option<Node> {
     let mut beside: Vec<Entry> = Vec::new();
     for name in UNDERSTOOD.iter().filter(|name| called(name).is_none()) {
         let Some(found) = fields.entry(name).filter(|found| beside.iter().all(|known| known.key != found.key)) else { continue };
         if kind.keys.iter().all(|key| key.name != *name) {
-            let message = format!("`{name}` does not belong to `{}`", kind.name);
+            let message = format!("`{name}` is not a parameter of `{}`", kind.name);
             let keys: Vec<&str> = kind.keys.iter().map(|key| key.name).collect();
-            reader.error(found.place, &fields.at(name), message).help(format!("it takes: {}", keys.join(", ")));
+            reader.error(found.place, &fields.at(name), message).help(format!("valid keys: {}", keys.join(", ")));
             return None;
         }
         beside.push(found.clone());
@@ -209,7 +215,7 @@ fn with_keys_beside(reader: &mut Reader<'_>, fields: &Fields<'_>, entry: &Entry,
     Some(node)
 }
 
-/// `range(amount, balance)`, `row_count`.
+/// Returns the default name of a check, such as `range(amount, balance)` or `row_count`.
 fn default_name(rule: &Rule) -> String {
     let named = |key: &str| match rule.args.get(key) {
         Some(Value::Array(columns)) => Some(columns.iter().filter_map(Value::as_str).collect::<Vec<_>>()),
@@ -230,13 +236,13 @@ pub fn schema() -> Value {
         properties.insert(kind.name.to_owned(), schema);
     }
     for key in KINDS.iter().flat_map(|kind| kind.keys).filter(|key| key.unsaid != Unsaid::Needed) {
-        properties.insert(key.name.to_owned(), json!({"description": "belongs to the kind, and may stand beside it"}));
+        properties.insert(key.name.to_owned(), json!({"description": "A parameter of the check, which may also be written next to its kind"}));
     }
     let own = json!({
         "name": {"type": "string", "minLength": 1},
         "severity": {"enum": ["fail", "warn"], "default": "fail"},
         "table": {"type": "string", "minLength": 1, "default": "prepared"},
-        "where": {"type": "string", "description": "Row-wise SQL condition: only these rows are looked at"}
+        "where": {"type": "string", "description": "Row-wise SQL condition that selects the rows to check"}
     });
     properties.extend(own.as_object().cloned().unwrap_or_default());
     let alone: Vec<&str> = KINDS.iter().filter(|kind| stands_alone(kind)).map(|kind| kind.name).collect();

@@ -1,4 +1,4 @@
-//! `columns`: the roles of prepared columns.
+//! Parser for the `columns` section, which assigns roles to prepared columns.
 
 use serde_json::{Value, json};
 use sheaf_learn::target_transform::TargetTransform;
@@ -43,10 +43,10 @@ const COLUMNS: Grammar = Grammar {
         ("groups", "write `group`"),
         ("qid", "write `query`"),
         ("query_id", "write `query`"),
-        ("group_column", "write `query`: the column that says which rows are ranked together"),
+        ("group_column", "write `query`: the column that groups the rows that are ranked together"),
         ("pos_label", "write `positive`"),
-        ("features", "features are all prepared columns but roles and `ignore`; `features: [{keep: […]}]` narrows them"),
-        ("featuresCol", "features are all prepared columns but roles and `ignore`; `features: [{keep: […]}]` narrows them"),
+        ("features", "all prepared columns are features, except role columns and `ignore`; use `features: [{keep: […]}]` to select a subset"),
+        ("featuresCol", "all prepared columns are features, except role columns and `ignore`; use `features: [{keep: […]}]` to select a subset"),
         ("exclude", "write `ignore`"),
         ("drop", "write `ignore`"),
         ("cat_features", "write `categorical`"),
@@ -89,13 +89,13 @@ fn target_transform(reader: &mut Reader<'_>, node: &Node) -> Option<TargetTransf
 fn positive(reader: &mut Reader<'_>, node: &Node) -> Option<Value> {
     let value = reader.json(node, "columns.positive")?;
     if value.is_object() || value.is_array() {
-        reader.expected(node, "columns.positive", "one value of the target");
+        reader.expected(node, "columns.positive", "a single value of the target");
         return None;
     }
     Some(value)
 }
 
-/// A column that is learnt, or weighs, can be nothing else.
+/// Records an error if the target, weight or offset column also has another role.
 pub fn conflicts(reader: &mut Reader<'_>, roles: &Roles) {
     let singles = [("target", &roles.target), ("weight", &roles.weight), ("offset", &roles.offset)];
     let others = [("time", &roles.time), ("group", &roles.group), ("query", &roles.query)];

@@ -1,4 +1,4 @@
-//! `tables.NAME.csv`: how delimited text is written.
+//! Parser for `tables.NAME.csv`: the dialect of a delimited text file.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use crate::csv::{CsvOptions, DateOrder};
 use crate::file::read::{Fields, Grammar, Reader};
 use crate::file::yaml::{Node, Yaml, shorten};
 
-/// The order of a date's parts, by the words for it.
+/// Valid values of `dates`, the order of day and month.
 const DATES: &[&str] = &["dmy", "mdy"];
 
 const CSV: Grammar = Grammar {
@@ -35,11 +35,11 @@ const CSV: Grammar = Grammar {
         ("has_header", "write `header`"),
         ("quotechar", "write `quote`"),
         ("escapechar", "write `escape`"),
-        ("skiprows", "write `skip`: lines before the header"),
+        ("skiprows", "write `skip`: the number of lines before the header"),
         ("charset", "write `encoding`"),
         ("dayfirst", "write `dates: dmy`"),
         ("dateFormat", "write `dates: dmy` or `dates: mdy`"),
-        ("compression", "leave it out: packed files are known by their first bytes"),
+        ("compression", "remove it: compression is detected from the file's first bytes"),
     ],
 };
 
@@ -60,15 +60,15 @@ pub fn read(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<CsvOptions
         reader,
         &fields,
         "delimiter",
-        "a delimiter",
-        "one ASCII character that is neither a quote nor a line end; a tab is \"\\t\"",
+        "a valid delimiter",
+        "use one ASCII character other than a quote or a line break; write a tab as \"\\t\"",
     );
-    options.quote = character(reader, &fields, "quote", "a quote", "one ASCII character, such as \"'\"");
-    options.escape = character(reader, &fields, "escape", "an escape character", "one ASCII character, such as \"\\\\\"");
-    options.comment = character(reader, &fields, "comment", "the beginning of comments", "one ASCII character, such as \"#\"");
-    options.decimal = character(reader, &fields, "decimal", "a decimal sign", "write \",\" or \".\"");
+    options.quote = character(reader, &fields, "quote", "a valid quote character", "one ASCII character, such as \"'\"");
+    options.escape = character(reader, &fields, "escape", "a valid escape character", "one ASCII character, such as \"\\\\\"");
+    options.comment = character(reader, &fields, "comment", "a valid comment character", "one ASCII character, such as \"#\"");
+    options.decimal = character(reader, &fields, "decimal", "a valid decimal separator", "write \",\" or \".\"");
     options.thousands =
-        character(reader, &fields, "thousands", "a sign between thousands", "one character, such as \",\" or \" \"");
+        character(reader, &fields, "thousands", "a valid thousands separator", "one character, such as \",\" or \" \"");
     if let Some(node) = fields.get("skip") {
         let at = fields.at("skip");
         match reader.number(node, &at) {
@@ -83,12 +83,12 @@ pub fn read(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<CsvOptions
     }
     if options.decimal.is_some() && options.decimal == options.thousands {
         let place = reader.place(at, node);
-        reader.error(place, at, "`decimal` and `thousands` are the same").help("a number has at most one meaning for a sign");
+        reader.error(place, at, "`decimal` and `thousands` are the same").help("use different characters for the two separators");
     }
     Some(options)
 }
 
-/// `null: -999` is the text in the file, whatever it looks like.
+/// Reads one or more scalars as their source text, so that `null: -999` is the string `-999`.
 fn texts(reader: &mut Reader<'_>, node: &Node, at: &str) -> Vec<String> {
     let scalar = |node: &Node| match &node.value {
         Yaml::Scalar { text, .. } => Some(text.clone()),
@@ -99,7 +99,7 @@ fn texts(reader: &mut Reader<'_>, node: &Node, at: &str) -> Vec<String> {
         _ => scalar(node).map(|text| vec![text]),
     };
     found.unwrap_or_else(|| {
-        reader.expected(node, at, "a text, or a list of texts");
+        reader.expected(node, at, "a string or a list of strings");
         Vec::new()
     })
 }

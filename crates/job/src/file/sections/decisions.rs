@@ -1,4 +1,5 @@
-//! `evaluate.calibrate` and `evaluate.threshold`: what is chosen for a model of two classes after its training.
+//! Parser for `evaluate.calibrate` and `evaluate.threshold`: probability calibration and the decision threshold of a
+//! binary classifier.
 
 use serde_json::{Value, json};
 use sheaf_learn::decision::calibration::Method;
@@ -11,7 +12,7 @@ use crate::file::read::{Grammar, Reader};
 use crate::file::yaml::{Node, Yaml};
 use crate::{Evaluate, Job, Split};
 
-/// `sigmoid` is what scikit-learn calls Platt's.
+/// Calibration methods. `sigmoid` is scikit-learn's name for Platt scaling.
 pub const CALIBRATIONS: &[&str] = &["isotonic", "platt", "sigmoid"];
 
 const AT: &str = "evaluate.threshold";
@@ -40,7 +41,7 @@ pub fn threshold(reader: &mut Reader<'_>, node: &Node, evaluate: &Evaluate) -> O
     let Yaml::Map(entries) = &node.value else { return share(reader, node, AT).map(Threshold::At) };
     let fields = reader.fields(node, AT, &THRESHOLD).filter(|fields| !fields.refused)?;
     let [entry] = &entries[..] else {
-        reader.error_at(AT, "a threshold is chosen in one way").help(format!("write one of: {}", THRESHOLD.keys.join(", ")));
+        reader.error_at(AT, "`evaluate.threshold` must have exactly one criterion").help(format!("write one of: {}", THRESHOLD.keys.join(", ")));
         return None;
     };
     let (node, at) = (&entry.value, &fields.at(&entry.key));
@@ -61,13 +62,13 @@ fn share(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<f64> {
     share
 }
 
-/// The name of something that a threshold changes.
+/// Reads the name of a metric, which must depend on the decision threshold.
 fn of_decisions(reader: &mut Reader<'_>, node: &Node, at: &str, evaluate: &Evaluate) -> Option<String> {
     let name = named(reader, node, at, evaluate)?;
     let known: Vec<&str> = metrics::of(Task::Binary).filter(|m| m.of_decisions().is_some()).map(|m| m.name).collect();
     if evaluate.is_built_in(&name) && !known.contains(&name.as_str()) {
-        let hint = format!("write a measure of your own, or one of: {}", known.join(", "));
-        reader.error_at(at, format!("`{name}` is the same at every threshold")).help(hint);
+        let hint = format!("use a custom metric, or one of: {}", known.join(", "));
+        reader.error_at(at, format!("`{name}` does not depend on the decision threshold")).help(hint);
     }
     Some(name)
 }
@@ -78,14 +79,15 @@ fn costs(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<Threshold> {
         let cost = fields.get(key).map_or(Some(0.0), |node| reader.number(node, &fields.at(key)))?;
         if cost <= 0.0 {
             let hint = "write `costs: {false_positive: 5, false_negative: 40}`";
-            reader.error_at(&fields.at(key), format!("`{key}` needs a cost above 0")).help(hint);
+            reader.error_at(&fields.at(key), format!("`{key}` must be a cost greater than 0")).help(hint);
         }
         Some(cost)
     };
     Some(Threshold::Costs { false_positive: cost("false_positive")?, false_negative: cost("false_negative")? })
 }
 
-/// Both need a model that is trained here, and rows that it has not seen.
+/// Checks that calibration and threshold settings appear only in a job that trains a model, and that there are held-out
+/// rows to fit them on.
 pub fn whole(reader: &mut Reader<'_>, job: &Job) {
     let at = match (&job.evaluate.calibrate, &job.evaluate.threshold) {
         (Some(_), _) => "evaluate.calibrate",
@@ -94,15 +96,15 @@ pub fn whole(reader: &mut Reader<'_>, job: &Job) {
     };
     if job.model.is_some() {
         reader
-            .error_at(at, format!("`{at}` beside `model`: the model is as it is"))
-            .help("write it in the job that trains the model");
+            .error_at(at, format!("`{at}` cannot be used with `model`, because an existing model cannot be changed"))
+            .help("set it in the job that trains the model");
     } else if job.evaluate.chooses() && job.folds().is_none() && !job.split.as_ref().is_some_and(Split::has_validation) {
-        let message = format!("`{at}` is chosen by rows that neither train nor test, and there are none");
+        let message = format!("`{at}` requires validation rows or cross-validation folds, but the job has neither");
         reader.error_at(at, message).help("add `validation: 0.1` or `folds: 5` to `split`");
     }
 }
 
-/// JSON Schema of a threshold.
+/// Returns the JSON Schema of `evaluate.threshold`.
 pub fn schema() -> Value {
     let (share, cost) = (json!({"type": "number", "minimum": 0, "maximum": 1}), json!({"type": "number", "exclusiveMinimum": 0}));
     let costs = json!({"type": "object", "required": COSTS.keys, "additionalProperties": false,

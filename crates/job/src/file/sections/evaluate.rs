@@ -1,4 +1,5 @@
-//! `evaluate`: metrics and measures of one's own. Its other keys are read in `decisions`, `scrutiny` and `limits`.
+//! Parser for the `evaluate` section and its built-in and custom metrics. The other keys are parsed in `decisions`,
+//! `model_analysis` and `limits`.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,7 @@ const EVALUATE: Grammar = Grammar {
     ],
 };
 
-/// Every metric of every task, once.
+/// Returns the distinct names of the metrics of all tasks.
 pub(super) fn all_metrics() -> Vec<&'static str> {
     let mut all: Vec<&str> = Vec::new();
     for metric in metrics::all() {
@@ -65,7 +66,7 @@ pub fn read(reader: &mut Reader<'_>, node: &Node) -> Evaluate {
         let at = format!("evaluate.limits[{i}]");
         let place = reader.spans.get(&at).unwrap_or_default();
         let (segment, metric) = (&limit.segment, &limit.metric);
-        let message = format!("the limit on `{segment}.{metric}` has nothing to look at: `segments` leaves `{segment}` out");
+        let message = format!("the threshold on `{segment}.{metric}` cannot be checked, because `segments` excludes `{segment}`");
         reader.error(place, &at, message).help(format!("add `{segment}` to `evaluate.segments`"));
     }
     evaluate
@@ -77,16 +78,16 @@ fn segment_names(reader: &mut Reader<'_>, node: &Node) -> Vec<String> {
     let items = reader.items(node, at);
     for (name, (at, item)) in names.iter().zip(&items).filter(|(name, _)| !SEGMENTS.contains(&name.as_str())) {
         let place = reader.place(at, item);
-        reader.error(place, at, format!("`{}` is not a segment", shorten(name))).help(did_you_mean(name, SEGMENTS));
+        reader.error(place, at, format!("`{}` is not a data split", shorten(name))).help(did_you_mean(name, SEGMENTS));
     }
     names
 }
 
-/// Names of metrics, and maps with measures of one's own.
+/// Reads `evaluate.metrics`, whose items are metric names or maps of custom metrics.
 fn metric_names(reader: &mut Reader<'_>, node: &Node, evaluate: &mut Evaluate) {
     let items = reader.items(node, "evaluate.metrics");
     if items.is_empty() {
-        reader.error_at("evaluate.metrics", "`evaluate.metrics` is empty").help("name at least one, or remove the key");
+        reader.error_at("evaluate.metrics", "`evaluate.metrics` is empty").help("list at least one metric, or remove the key");
     }
     for (at, item) in items {
         if let Yaml::Map(_) = item.value {
@@ -95,10 +96,10 @@ fn metric_names(reader: &mut Reader<'_>, node: &Node, evaluate: &mut Evaluate) {
             continue;
         }
         let place = reader.place(&at, item);
-        // Later errors count the names alone.
+        // Later errors index into the list of built-in metrics only, so record the location under that index.
         reader.spans.insert(format!("evaluate.metrics[{}]", evaluate.metrics.len()), place);
         match reader.name(item, &at).and_then(|name| metric(reader, &name, place, &at)) {
-            Some(ours) if evaluate.metrics.contains(&ours) => drop(reader.error(place, &at, format!("`{ours}` is given twice"))),
+            Some(ours) if evaluate.metrics.contains(&ours) => drop(reader.error(place, &at, format!("`{ours}` is listed twice"))),
             found => evaluate.metrics.extend(found),
         }
     }
@@ -108,22 +109,22 @@ fn own(reader: &mut Reader<'_>, entry: &Entry, evaluate: &mut Evaluate) {
     let (name, at) = (&entry.key, join("evaluate.metrics", &entry.key));
     if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || c == '_') {
         reader
-            .error(entry.place, &at, format!("`{}` cannot name a measure", shorten(name)))
+            .error(entry.place, &at, format!("`{}` is not a valid metric name", shorten(name)))
             .help("use letters, digits and underscores");
     } else if !evaluate.is_built_in(name) || all_metrics().contains(&metrics::canonical_name(name)) {
-        reader.error(entry.place, &at, format!("there is a measure `{name}` already")).help("give yours another name");
+        reader.error(entry.place, &at, format!("a metric named `{name}` already exists")).help("choose another name for the custom metric");
     } else if let Some(sql) = reader.sql(&entry.value, &at) {
         evaluate.own.insert(name.clone(), sql);
     }
 }
 
-/// The metric, or the measure of one's own, that a value names.
+/// Reads the name of a built-in or custom metric.
 pub(super) fn named(reader: &mut Reader<'_>, node: &Node, at: &str, evaluate: &Evaluate) -> Option<String> {
     let (name, place) = (reader.name(node, at)?, reader.place(at, node));
     if evaluate.own.contains_key(&name) { Some(name) } else { metric(reader, &name, place, at) }
 }
 
-/// Our name of a metric.
+/// Resolves a metric name or alias to its canonical name. Records an error if it is unknown.
 pub(super) fn metric(reader: &mut Reader<'_>, name: &str, place: crate::file::Place, at: &str) -> Option<String> {
     let known = all_metrics();
     if known.contains(&name) {
@@ -131,34 +132,35 @@ pub(super) fn metric(reader: &mut Reader<'_>, name: &str, place: crate::file::Pl
     }
     let ours = metrics::canonical_name(name);
     if known.contains(&ours) {
-        reader.note(place, at, format!("`{}` is `{ours}` here", shorten(name)));
+        reader.note(place, at, format!("`{}` is treated as `{ours}`", shorten(name)));
         return Some(ours.to_owned());
     }
     if metrics::LATER.contains(&name) {
         reader.not_yet(place, at, &format!("`{name}`"));
         return None;
     }
-    // `f1_score(average="macro")` is meant as it is called there.
+    // Strip the arguments from a scikit-learn call such as `f1_score(average="macro")`.
     let called = name.split('(').next().unwrap_or(name).trim();
     let ours = metrics::canonical_name(called);
     let kinds: Vec<&str> = known.iter().copied().filter(|known| is_kind_of(known, called)).collect();
     let hint = match metrics::negated(called) {
-        Some(metric) => format!("write `{}`: it has no minus sign here, so that a limit is a `max` and not a `min`", metric.name),
+        Some(metric) => format!("write `{}`: it is not negated here, so bound it with `max` instead of `min`", metric.name),
         None if known.contains(&ours) => written(ours),
         None if !kinds.is_empty() => format!("write one of: {}", kinds.join(", ")),
         None => did_you_mean(name, &known),
     };
-    reader.error(place, at, format!("`{}` is not a metric", shorten(name))).help(hint);
+    reader.error(place, at, format!("unknown metric `{}`", shorten(name))).help(hint);
     None
 }
 
-/// `lift@10` of `lift` and `lift@7`, `gamma_deviance` of `deviance`.
+/// Returns whether `known` is a variant of `name`. For example, `lift@10` is a variant of `lift` and of `lift@7`, and
+/// `gamma_deviance` is a variant of `deviance`.
 fn is_kind_of(known: &str, name: &str) -> bool {
     let family = name.split('@').next().unwrap_or(name);
     known.starts_with(&format!("{family}@")) || known.ends_with(&format!("_{family}"))
 }
 
-/// Averages over many classes of a metric of two.
+/// Returns the multiclass averages of a binary classification metric.
 fn averages(ours: &str) -> Vec<&'static str> {
     let own = metrics::known(Task::Multiclass);
     if own.contains(&ours) {
@@ -167,16 +169,16 @@ fn averages(ours: &str) -> Vec<&'static str> {
     metrics::instead(Task::Multiclass, ours).into_iter().filter(|name| name.starts_with(ours)).collect()
 }
 
-/// How a metric is written, of two and of many classes.
+/// Returns a hint that gives the metric's name for binary and for multiclass classification.
 fn written(ours: &str) -> String {
     let averages = averages(ours);
     match averages.is_empty() {
         true => format!("write `{ours}`"),
-        false => format!("write `{ours}` of two classes, of many one of: {}", averages.join(", ")),
+        false => format!("write `{ours}` for binary classification, or for multiclass one of: {}", averages.join(", ")),
     }
 }
 
-/// Metrics and limits that the task of what is trained does not have.
+/// Records an error for each requested or thresholded metric that does not apply to the learner's task.
 pub fn fit_task(reader: &mut Reader<'_>, evaluate: &Evaluate, learner: &Learner, params: &BTreeMap<String, Value>) {
     let Some(task) = (learner.task)(params) else { return };
     let named = evaluate.metrics.iter().enumerate().map(|(i, m)| (format!("evaluate.metrics[{i}]"), m));
@@ -185,15 +187,15 @@ pub fn fit_task(reader: &mut Reader<'_>, evaluate: &Evaluate, learner: &Learner,
         if Metric::parse(task, metric).is_err() {
             let place = reader.spans.nearest(&at).unwrap_or_default();
             let own = metrics::instead(task, metric);
-            let message = format!("`{metric}` is not a metric of `{}`", learner.name);
-            reader.error(place, &at, message).help(format!("it has: {}", own.join(", ")));
+            let message = format!("metric `{metric}` does not apply to `{}`", learner.name);
+            reader.error(place, &at, message).help(format!("available metrics: {}", own.join(", ")));
         }
     }
 }
 
 /// JSON Schema of the section.
 pub fn schema() -> Value {
-    let own = json!({"type": "object", "additionalProperties": {"type": "string"}, "description": "Measures of one's own: SQL over the predictions"});
+    let own = json!({"type": "object", "additionalProperties": {"type": "string"}, "description": "Custom metrics, defined as SQL over the predictions"});
     json!({
         "type": "object",
         "additionalProperties": false,

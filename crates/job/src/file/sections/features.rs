@@ -1,4 +1,5 @@
-//! `features`: the list of steps, their ids. What one step takes is in `steps`.
+//! Parser for the `features` section: the list of feature steps and their IDs. The arguments of each step are parsed in
+//! `steps`.
 
 use std::collections::BTreeMap;
 
@@ -13,20 +14,20 @@ use crate::file::read::{Reader, join};
 use crate::file::suggest::{did_you_mean, folded};
 use crate::file::yaml::{Entry, Node, Yaml, shorten};
 
-/// Steps that are reserved and do not work yet.
+/// Reserved steps, which are not supported yet.
 const LATER: &[&str] = &["bin", "multi_hot", "frequency_encode", "spline", "random_projection", "lsh", "formula", "clip", "cast"];
 
-const WORDS: &str = "write `tf_idf`, `count_words` or `hash_words`: `pattern`, `stop_words` and `ngrams` are keys of theirs";
+const WORDS: &str = "use `tf_idf`, `count_words` or `hash_words`, which have the keys `pattern`, `stop_words` and `ngrams`";
 
-/// Names of other tools, with what works here.
+/// Names from other tools, each with the hint to show.
 const ANSWERS: &[(&str, &str)] = &[
     ("tokenize", WORDS),
     ("stop_words", WORDS),
     ("ngram", WORDS),
     ("scale", "write `standardize`, `min_max`, `max_abs` or `robust`"),
-    ("LabelEncoder", "leave it out: a target may be text, with `columns: {positive: …}`"),
-    ("VectorAssembler", "leave it out: what is left after the last step is the feature set"),
-    ("VectorSizeHint", "leave it out: what is left after the last step is the feature set"),
+    ("LabelEncoder", "remove it: the target may be a string column, with `columns: {positive: …}`"),
+    ("VectorAssembler", "remove it: the columns that remain after the last step are the features"),
+    ("VectorSizeHint", "remove it: the columns that remain after the last step are the features"),
     ("ElementwiseProduct", "write `sql: {x: 2 * x}`"),
     ("name", "write `id`"),
     ("columns", "columns belong inside the step: `standardize: [a, b]`"),
@@ -74,19 +75,20 @@ pub fn read(reader: &mut Reader<'_>, node: &Node) -> Vec<FeatureStep> {
 
 fn explicit_id(reader: &mut Reader<'_>, id: &str, place: Place, at: &str, taken: &mut BTreeMap<String, Place>) {
     if let Some(first) = taken.get(id) {
-        let message = format!("two steps have the id `{}`; the first on line {}", shorten(id), first.line);
-        reader.error(place, &format!("{at}.id"), message).help("ids must differ");
+        let message = format!("duplicate step id `{}`; it is first used on line {}", shorten(id), first.line);
+        reader.error(place, &format!("{at}.id"), message).help("give each step a unique id");
     } else {
         taken.insert(id.to_owned(), place);
     }
 }
 
+/// A step's name, its arguments, and its explicit ID with the ID's location.
 type Read = (&'static str, Value, Option<(String, Place)>);
 
 fn step(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<Read> {
     if let Yaml::Scalar { text, .. } = &node.value {
         let hint = format!("write `- {}: \"*\"`, or name the columns", shorten(text));
-        reader.expected(node, at, "a map of one step").help(hint);
+        reader.expected(node, at, "a map with one step").help(hint);
         return None;
     }
     let before = reader.diagnostics.len();
@@ -121,19 +123,19 @@ fn step(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<Read> {
         }
         [(first, _), (second, _), ..] => {
             let message = format!("`{at}` has two steps, `{}` and `{}`", first.name, second.name);
-            reader.error(place, at, message).help("each step is an entry of its own, with its own dash");
+            reader.error(place, at, message).help("make each step a separate list item, with its own dash");
             None
         }
     }
 }
 
-/// The step that a key means.
+/// Finds the step that a key refers to by name or alias. Records an error if there is none.
 fn named(reader: &mut Reader<'_>, entry: &Entry, at: &str) -> Option<&'static Step> {
     let name = shorten(&entry.key);
     let found = steps::called(&entry.key);
     if let Some(step) = found {
         if step.name != entry.key {
-            reader.note(entry.place, at, format!("`{name}` is `{}` here", step.name));
+            reader.note(entry.place, at, format!("`{name}` is treated as `{}`", step.name));
         }
         return found;
     }
@@ -144,7 +146,7 @@ fn named(reader: &mut Reader<'_>, entry: &Entry, at: &str) -> Option<&'static St
     }
     let names: Vec<&str> = ["id"].into_iter().chain(STEPS.iter().map(|step| step.name)).collect();
     let hint = answer.map_or_else(|| did_you_mean(&entry.key, &names), str::to_owned);
-    reader.error(entry.place, at, format!("`{name}` is not a step")).help(hint);
+    reader.error(entry.place, at, format!("unknown feature step `{name}`")).help(hint);
     None
 }
 
@@ -154,7 +156,7 @@ fn id(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<String> {
         return Some(id);
     }
     let place = reader.place(at, node);
-    reader.error(place, at, format!("`{}` cannot be a step's id", shorten(&id))).help("use letters, digits and underscores");
+    reader.error(place, at, format!("`{}` is not a valid step id", shorten(&id))).help("use letters, digits and underscores");
     None
 }
 

@@ -1,5 +1,7 @@
-//! Reads the `history` section: point-in-time features of event tables. It becomes a view of that name after all tables,
-//! so that planning, training and scoring treat it like any other; see [`crate::history`].
+//! Parser for the `history` section: point-in-time features computed from event tables.
+//!
+//! The section becomes a view named `history` that follows all tables, so planning, training and scoring treat it like
+//! any other view. See [`crate::history`].
 
 use serde_json::{Value, json};
 
@@ -16,7 +18,7 @@ const BY: &str = "by";
 const WINDOWS: &str = "windows";
 const ZONE: &str = "zone";
 
-/// What can be said of the events in a window.
+/// A function that computes a feature from the events of an entity.
 struct Function {
     name: &'static str,
     takes: Takes,
@@ -24,15 +26,15 @@ struct Function {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Takes {
-    /// `true`: it is about events.
+    /// Takes `true`, and counts the events in each window.
     Events,
-    /// Columns, each in every window.
+    /// Takes columns, and aggregates each over each window.
     Columns,
-    /// Columns, without a window.
+    /// Takes columns, and uses no window.
     Latest,
-    /// `true`, without a window.
+    /// Takes `true`, and uses no window.
     Since,
-    /// Columns, each with stretches of time.
+    /// Takes a map from columns to lag durations.
     Lags,
 }
 
@@ -49,7 +51,7 @@ const FUNCTIONS: &[Function] = &[
 ];
 
 const EVENTS: Grammar = Grammar {
-    what: "a table of `history`",
+    what: "an event table in `history`",
     keys: &["count", "distinct", "sum", "mean", "min", "max", "last", "since", "lag", "where", BY, WINDOWS],
     hidden: &[],
     later: &[],
@@ -64,21 +66,21 @@ const EVENTS: Grammar = Grammar {
         ("shift", "write `lag: {COLUMN: 7d}`"),
         ("rolling", "write `mean: COLUMN` and `windows: [7d]`"),
         ("n", "write `count: true`"),
-        ("time", "say it of the table: `tables: {NAME: {path: …, time: …}}`"),
+        ("time", "set it on the table: `tables: {NAME: {path: …, time: …}}`"),
     ],
 };
 
-/// What the rows have in common with all tables.
+/// Section-level settings that each event table inherits unless it overrides them.
 struct Common {
     by: Vec<String>,
     windows: Vec<Lookback>,
 }
 
-/// Reads the section; `tables` are those of the job.
+/// Parses the section into a view. `tables` are the job's tables.
 pub fn read(reader: &mut Reader<'_>, place: Place, node: &Node, tables: &[Table]) -> Option<Table> {
     let entries = reader.entries(node, NAME)?;
     if tables.iter().any(|table| table.name == NAME) {
-        reader.error(place, NAME, "there is a table `history` already").help("give it another name: the section makes one");
+        reader.error(place, NAME, "a table named `history` already exists").help("rename the table: this section creates a view with that name");
         return None;
     }
     let find = |key: &str| entries.iter().find(|entry| entry.key == key && !entry.value.is_null());
@@ -90,8 +92,8 @@ pub fn read(reader: &mut Reader<'_>, place: Place, node: &Node, tables: &[Table]
         found
     };
     let (rows, by) = (
-        needed(ROWS, "name the table whose rows get a history: `rows: customers`"),
-        needed(BY, "name the columns that say whose events they are: `by: customer_id`"),
+        needed(ROWS, "set the table to compute features for: `rows: customers`"),
+        needed(BY, "set the columns that identify the entity: `by: customer_id`"),
     );
     let (rows, by) = (rows?, by?);
     let name = reader.name(&rows.value, &join(NAME, ROWS))?;
@@ -102,7 +104,7 @@ pub fn read(reader: &mut Reader<'_>, place: Place, node: &Node, tables: &[Table]
         None => vec![Lookback::all()],
     };
     let common = Common { by, windows };
-    // A table of events may be called `zone` too. Its value is a map.
+    // An event table may also be named `zone`. In that case the value is a map.
     let is_zone = |entry: &Entry| entry.key == ZONE && !matches!(entry.value.value, Yaml::Map(_));
     let zone = match find(ZONE).filter(|entry| is_zone(entry)) {
         Some(entry) => Some(read_zone(reader, &entry.value)?),
@@ -112,7 +114,7 @@ pub fn read(reader: &mut Reader<'_>, place: Place, node: &Node, tables: &[Table]
         |entry: &&Entry| ![ROWS, BY, WINDOWS].contains(&entry.key.as_str()) && !is_zone(entry) && !entry.value.is_null();
     let sources: Vec<_> = entries.iter().filter(is_source).map(|entry| events(reader, entry, &common, tables)).collect();
     if sources.is_empty() {
-        reader.error(place, NAME, "`history` has no events").help("say what is known of a table: `sessions: {count: true}`");
+        reader.error(place, NAME, "`history` has no event tables").help("add an event table and its features: `sessions: {count: true}`");
         return None;
     }
     reader.spans.insert(join("tables", NAME), place);
@@ -138,25 +140,25 @@ fn read_zone(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
     Some(zone)
 }
 
-/// A table and the column that says when its rows were known.
+/// Looks up a table and its `time` column. Records an error if either is missing.
 fn timed<'t>(reader: &mut Reader<'_>, place: Place, at: &str, name: &str, tables: &'t [Table]) -> Option<(&'t Table, &'t str)> {
     let Some(table) = tables.iter().find(|table| table.name == name) else {
         let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
         let hint = did_you_mean(name, &known);
-        reader.error(place, at, format!("there is no table `{}`", shorten(name))).help(hint);
+        reader.error(place, at, format!("unknown table `{}`", shorten(name))).help(hint);
         return None;
     };
     let Some(time) = &table.time else {
         let example = if table.sql.is_some() { "sql: …" } else { "path: …" };
         reader
-            .error(place, at, format!("`{name}` does not say when its rows were known"))
-            .help(format!("name the column: `tables: {{{name}: {{{example}, time: COLUMN}}}}`"));
+            .error(place, at, format!("table `{name}` has no `time` column that records when its rows became known"))
+            .help(format!("set the column: `tables: {{{name}: {{{example}, time: COLUMN}}}}`"));
         return None;
     };
     Some((table, time))
 }
 
-/// Stretches of time; `all` is one of them where it may be.
+/// Reads a list of durations. `may_be_all` also allows the unbounded window `all`.
 fn windows(reader: &mut Reader<'_>, node: &Node, at: &str, may_be_all: bool) -> Option<Vec<Lookback>> {
     let names = reader.names(node, at)?;
     let mut out = Vec::new();
@@ -166,7 +168,7 @@ fn windows(reader: &mut Reader<'_>, node: &Node, at: &str, may_be_all: bool) -> 
             let place = reader.place(at, node);
             let examples =
                 if may_be_all { "write `30d`, `12h`, `15min`, `90s`, `2w` or `all`" } else { "write `7d`, `12h` or `15min`" };
-            reader.error(place, at, format!("`{}` is no stretch of time", shorten(&name))).help(examples);
+            reader.error(place, at, format!("`{}` is not a valid duration", shorten(&name))).help(examples);
             return None;
         };
         super::split::note_minutes(reader, node, at, &name);
@@ -189,7 +191,7 @@ fn events(reader: &mut Reader<'_>, entry: &Entry, common: &Common, tables: &[Tab
         reader.error(
             place,
             &fields.at(BY),
-            format!("`{}` are {} columns, `history.by` has {}", by.join(", "), by.len(), common.by.len()),
+            format!("`{}` is a list of {} columns, but `history.by` has {}", by.join(", "), by.len(), common.by.len()),
         );
         return None;
     }
@@ -210,14 +212,14 @@ fn events(reader: &mut Reader<'_>, entry: &Entry, common: &Common, tables: &[Tab
     if !asked {
         let names: Vec<&str> = FUNCTIONS.iter().map(|function| function.name).collect();
         reader
-            .error(entry.place, &at, format!("nothing is asked of `{}`", table.name))
-            .help(format!("say one of {}", names.join(", ")));
+            .error(entry.place, &at, format!("no features are requested for table `{}`", table.name))
+            .help(format!("add one of {}", names.join(", ")));
         return None;
     }
     Some(EventSource { table: TimedTable { name: table.name.clone(), time: time.to_owned(), by }, filter, features })
 }
 
-/// What a function says of a table's events.
+/// Reads the argument of one function and appends the resulting features.
 fn said(
     reader: &mut Reader<'_>,
     node: &Node,
@@ -243,7 +245,7 @@ fn said(
         Takes::Latest => features.extend(reader.names(node, &at)?.into_iter().map(EventFeature::Last)),
         Takes::Lags => {
             if !matches!(node.value, Yaml::Map(_)) {
-                reader.expected(node, &at, "columns with how long before the row").help("write `lag: {units: [1d, 7d]}`");
+                reader.expected(node, &at, "a map from columns to lag durations").help("write `lag: {units: [1d, 7d]}`");
                 return None;
             }
             for column in reader.entries(node, &at)? {
@@ -259,7 +261,7 @@ fn said(
 pub fn schema() -> Value {
     let columns = super::columns_schema();
     let windows = json!({
-        "description": "Stretches of time before a row: 30d, 12h, 15min, 90s, 2w, all",
+        "description": "Lookback windows before each row: 30d, 12h, 15min, 90s, 2w, all",
         "oneOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}, "minItems": 1}]
     });
     let argument = |function: &Function| match function.takes {
@@ -267,22 +269,22 @@ pub fn schema() -> Value {
         Takes::Columns | Takes::Latest => columns.clone(),
         Takes::Lags => json!({
             "type": "object",
-            "description": "Columns, each with how long before the row",
+            "description": "Lag durations by column",
             "minProperties": 1,
             "additionalProperties": windows.clone()
         }),
     };
     let mut properties: serde_json::Map<String, Value> =
         FUNCTIONS.iter().map(|function| (function.name.to_owned(), argument(function))).collect();
-    properties.insert("where".into(), json!({"type": "string", "description": "SQL condition: only these events count"}));
+    properties.insert("where".into(), json!({"type": "string", "description": "SQL condition that selects the events to use"}));
     properties.insert(BY.into(), columns.clone());
     properties.insert(WINDOWS.into(), windows.clone());
     json!({
         "type": "object",
-        "description": "What each row could know of event tables at its own time",
+        "description": "Point-in-time features, computed from the events that were known at each row's time",
         "required": [ROWS, BY],
         "properties": {
-            ROWS: {"type": "string", "description": "The table whose rows get a history"},
+            ROWS: {"type": "string", "description": "The table to compute features for"},
             BY: columns,
             WINDOWS: windows,
             ZONE: {"type": "string", "description": "The time zone of days and weeks, such as Europe/Berlin; UTC by default"},

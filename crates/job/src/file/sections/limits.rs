@@ -1,4 +1,5 @@
-//! `evaluate.limits`: bounds on metrics of segments and slices, by numbers or by other models.
+//! Parser for `evaluate.limits`: thresholds on the metrics of splits and slices, given as numbers or as baseline
+//! models.
 
 use serde_json::{Value, json};
 use sheaf_learn::metrics::fairness;
@@ -9,20 +10,20 @@ use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{Entry, Node, Yaml, shorten};
 use crate::{Baseline, Evaluate, FOLDS, Job, Limit};
 
-/// What limits may name: segments, and the means over folds.
+/// The splits that a threshold may refer to, including the cross-validation mean.
 const LIMITED: &[&str] = &["train", "validation", "test", FOLDS];
 
 const LIMIT: Grammar = Grammar {
-    what: "a limit",
+    what: "a metric threshold",
     keys: &["min", "max", "not_below", "not_above", "min_rows"],
     hidden: &[],
     later: &[],
     peers: &[("at_least", "write `min`"), ("at_most", "write `max`"), ("ge", "write `min`"), ("le", "write `max`")],
 };
 
-const BASELINE: Grammar = Grammar { what: "another model as a bound", keys: &["model", "by"], peers: &[], ..LIMIT };
+const BASELINE: Grammar = Grammar { what: "a baseline model", keys: &["model", "by"], peers: &[], ..LIMIT };
 
-/// Reads the limits; the rest of the section is known.
+/// Parses the thresholds. `evaluate` holds the rest of the section, which is already parsed.
 pub fn read(reader: &mut Reader<'_>, node: &Node, evaluate: &Evaluate) -> Vec<Limit> {
     let at = "evaluate.limits";
     let Some(entries) = reader.entries(node, at) else { return Vec::new() };
@@ -59,18 +60,18 @@ fn limit(reader: &mut Reader<'_>, entry: &Entry, at: &str, evaluate: &Evaluate) 
     good.then_some(Limit { min, max, not_below, not_above, min_rows: min_rows.map(|rows| rows as u64), ..subject? })
 }
 
-/// At least one bound, and not crossed.
+/// Checks that there is at least one bound, and that `min` does not exceed `max`.
 pub(super) fn bounds(reader: &mut Reader<'_>, fields: &Fields<'_>, min: Option<f64>, max: Option<f64>) -> bool {
     match (min, max) {
         (None, None) if fields.get("not_below").or(fields.get("not_above")).is_none() => {
             if !fields.refused {
                 let message = format!("`{}` has no bound", fields.path);
-                reader.error(fields.place, &fields.path, message).help("give `min`, `max` or both");
+                reader.error(fields.place, &fields.path, message).help("set `min`, `max` or both");
             }
             false
         }
         (Some(min), Some(max)) if min > max => {
-            let message = format!("`{}`: min {min} is above max {max}", fields.path);
+            let message = format!("`{}`: min {min} is greater than max {max}", fields.path);
             reader.error(fields.place, &fields.path, message);
             false
         }
@@ -78,7 +79,7 @@ pub(super) fn bounds(reader: &mut Reader<'_>, fields: &Fields<'_>, min: Option<f
     }
 }
 
-/// Segment, metric and slice of `test.pr_auc[region]`.
+/// Parses the split, metric and slice columns from a key such as `test.pr_auc[region]`.
 fn subject(reader: &mut Reader<'_>, entry: &Entry, at: &str, evaluate: &Evaluate) -> Option<Limit> {
     let (key, slice) = match entry.key.strip_suffix(']').and_then(|key| key.split_once('[')) {
         Some((key, columns)) => (key, columns.split(',').map(|column| column.trim().to_owned()).collect()),
@@ -86,13 +87,13 @@ fn subject(reader: &mut Reader<'_>, entry: &Entry, at: &str, evaluate: &Evaluate
     };
     let Some((segment, metric)) = key.split_once('.') else {
         let hint = if all_metrics().contains(&key) { format!("write `test.{key}`") } else { "write `test.auc`".to_owned() };
-        reader.error(entry.place, at, format!("`{}` does not name a segment and a metric", shorten(key))).help(hint);
+        reader.error(entry.place, at, format!("`{}` must have the form SPLIT.METRIC", shorten(key))).help(hint);
         return None;
     };
     let segment_known = LIMITED.contains(&segment);
     if !segment_known {
         let hint = did_you_mean(segment, LIMITED);
-        reader.error(entry.place, at, format!("`{}` is not a segment", shorten(segment))).help(hint);
+        reader.error(entry.place, at, format!("`{}` is not a data split", shorten(segment))).help(hint);
     }
     let metric = match fairness::called(metric) {
         Some(disparity) => disparity.name.to_owned(),
@@ -115,7 +116,7 @@ fn baseline(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<Baseline> 
     Some(Baseline { model: reader.name(model, &fields.at("model"))?, by })
 }
 
-/// Limits that ask for what the job does not measure.
+/// Records an error for each threshold on something that the job does not compute.
 pub fn whole(reader: &mut Reader<'_>, job: &Job) {
     for (i, limit) in job.evaluate.limits.iter().enumerate() {
         let (at, name) = (format!("evaluate.limits[{i}]"), limit.name());
@@ -123,14 +124,14 @@ pub fn whole(reader: &mut Reader<'_>, job: &Job) {
         let is_declared = job.evaluate.fairness.as_ref().is_some_and(|fairness| fairness.columns.contains(&limit.slice));
         if fairness::called(&limit.metric).is_some() && !is_declared {
             let hint = format!("write `fairness: {{columns: [COLUMN]}}`, and `{}.{}[COLUMN]`", limit.segment, limit.metric);
-            reader.error_at(&at, format!("`{name}` names no groups of `evaluate.fairness`")).help(hint);
+            reader.error_at(&at, format!("`{name}` does not refer to group columns declared in `evaluate.fairness`")).help(hint);
         } else if is_of_others && (!limit.slice.is_empty() || limit.baselines().next().is_some()) {
             let message =
-                format!("`{name}`: slices and other models are measured beside the final model, which trains on these rows");
-            reader.error_at(&at, message).help("set the limit on `test`");
+                format!("`{name}`: slices and baseline models are evaluated only with the final model, which is trained on these rows");
+            reader.error_at(&at, message).help("set the threshold on `test`");
         } else if limit.min_rows.is_some() && limit.slice.is_empty() {
             reader
-                .error_at(&at, format!("`{name}` has no slices for `min_rows` to leave out"))
+                .error_at(&at, format!("`min_rows` applies only to slices, and `{name}` has none"))
                 .help(format!("write `{name}[COLUMN]`"));
         }
     }

@@ -1,4 +1,4 @@
-//! The sections of a job, one file each, and the job as a whole.
+//! Parsing of the top level of a job file, and validation across sections. Each section has its own submodule.
 
 mod arguments;
 pub mod checks;
@@ -30,7 +30,7 @@ use super::params;
 use super::read::{Fields, Grammar, Reader};
 use super::yaml::Node;
 
-const FLAG: &str = "that is a flag of the command line, never in the job file: see `sheaf run --help`";
+const FLAG: &str = "this is a command-line flag, not a job file key: see `sheaf run --help`";
 
 /// The keys of a job.
 pub const JOB: Grammar = Grammar {
@@ -49,7 +49,7 @@ pub const JOB: Grammar = Grammar {
         ("labels", "write `columns: {target: …}`"),
         ("target", "write `columns: {target: …}`"),
         ("weightCol", "write `columns: {weight: …}`"),
-        ("featuresCol", "features are all prepared columns but roles and `columns.ignore`; the section `features` has the steps"),
+        ("featuresCol", "all prepared columns are features, except role columns and `columns.ignore`; feature steps go in the `features` section"),
         ("inputs", "write `tables`"),
         ("data", "write `tables`"),
         ("dataset", "write `tables`"),
@@ -69,7 +69,7 @@ pub const JOB: Grammar = Grammar {
         ("metrics", "write `evaluate: {metrics: […]}`"),
         ("score", "write `predict: {to: …}`"),
         ("scoring", "write `predict: {to: …}`"),
-        ("output", "write `write: {prepared: FOLDER}` or `predict: {to: FOLDER}`"),
+        ("output", "write `write: {prepared: DIR}` or `predict: {to: DIR}`"),
         ("limits", "write `evaluate: {limits: …}`"),
         ("test_size", "write `split: {by: random, test: …}`"),
         ("workers", FLAG),
@@ -78,12 +78,12 @@ pub const JOB: Grammar = Grammar {
         ("queue", FLAG),
         ("priority", FLAG),
         ("deadline", FLAG),
-        ("include", "a job is one file: there are no includes"),
-        ("extends", "a job is one file: there are no includes"),
+        ("include", "includes are not supported: a job is a single file"),
+        ("extends", "includes are not supported: a job is a single file"),
     ],
 };
 
-/// Reads a whole job. `None` when it has errors that leave no job; all are recorded.
+/// Parses a job and records all errors. Returns `None` if the errors prevent building a job at all.
 pub fn job(reader: &mut Reader<'_>, root: &Node) -> Option<Job> {
     let fields = reader.fields(root, "", &JOB)?;
     // Parameters first: every other section may use them.
@@ -96,7 +96,7 @@ pub fn job(reader: &mut Reader<'_>, root: &Node) -> Option<Job> {
         node if fields.entry("model").is_some() => tables::read_beside_model(reader, node),
         Some(node) => tables::read(reader, node),
         None => {
-            reader.missing(&fields, "tables").help("name at least one: `tables: {rows: data/rows.parquet}`");
+            reader.missing(&fields, "tables").help("declare at least one table: `tables: {rows: data/rows.parquet}`");
             Vec::new()
         }
     };
@@ -155,8 +155,8 @@ fn version(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<u32> {
     if version != 1 {
         let place = reader.place("version", node);
         reader
-            .error(place, "version", format!("version {version} of the job file is not known"))
-            .help("this build reads `version: 1`");
+            .error(place, "version", format!("unsupported job file version {version}"))
+            .help("this build supports `version: 1`");
         return None;
     }
     Some(1)
@@ -172,7 +172,7 @@ fn required_name(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<String>
     }
 }
 
-/// What only the sections together can say. Runs when each section alone is right.
+/// Validates constraints that involve several sections. Runs only if every section is valid by itself.
 fn whole(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job) {
     let at = |key: &str| fields.entry(key).map(|e| e.place).unwrap_or_default();
     predict::whole(reader, fields, job);
@@ -184,26 +184,26 @@ fn whole(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job) {
     if job.columns.positive.is_some() && job.columns.target.is_none() {
         let place = reader.spans.get("columns.positive").unwrap_or_default();
         reader
-            .error(place, "columns.positive", "`columns.positive` without a target")
-            .help("name the column to learn: `columns: {target: …}`");
+            .error(place, "columns.positive", "`columns.positive` requires a target")
+            .help("set the target column: `columns: {target: …}`");
     }
     if let Some(train) = &job.train {
         if let Ok(learner) = registry::learner(&train.algorithm) {
             if job.columns.target.is_none() && learner.needs_target() {
                 reader
                     .error(at("train"), "columns.target", format!("`{}` needs a target", train.algorithm))
-                    .help("name the column to learn: `columns: {target: …}`");
+                    .help("set the target column: `columns: {target: …}`");
             }
             evaluate::fit_task(reader, &job.evaluate, learner, &train.params);
         }
     } else {
         if fields.get("evaluate").is_some() {
-            reader.error(at("evaluate"), "evaluate", "`evaluate` without `train`").help("add `train`, or remove the section");
+            reader.error(at("evaluate"), "evaluate", "`evaluate` requires `train`").help("add `train`, or remove the section");
         }
         if job.split.is_some() && job.write.features.is_none() {
             reader
-                .error(at("split"), "split", "`split` without `train`")
-                .help("add `train` or `write: {features: FOLDER}`, or remove the section");
+                .error(at("split"), "split", "`split` has no effect without `train`")
+                .help("add `train` or `write: {features: DIR}`, or remove the section");
         }
         if job.publish.is_some() {
             reader.not_yet(at("publish"), "publish", "`publish` without `train`").help("add `train`, or remove `publish`");
@@ -215,55 +215,55 @@ fn whole(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job) {
             let place = reader.spans.get(&path).unwrap_or_default();
             let segment = &limit.segment;
             let help = match segment == FOLDS {
-                true => "draw training rows into folds: `split: {folds: 5}`".to_owned(),
-                false => format!("give the segment rows, as in `split: {{by: random, {segment}: 0.2}}`"),
+                true => "enable cross-validation: `split: {folds: 5}`".to_owned(),
+                false => format!("assign rows to the split, as in `split: {{by: random, {segment}: 0.2}}`"),
             };
-            reader.error(place, &path, format!("the limit on `{segment}.{}` has no rows: {why}", limit.metric)).help(help);
+            reader.error(place, &path, format!("the threshold on `{segment}.{}` has no rows to evaluate: {why}", limit.metric)).help(help);
         }
     }
 }
 
-/// Why a segment has no rows, as far as the file alone can say.
+/// Returns the reason why a split has no rows, if the job file alone implies that.
 fn empty_segment(split: Option<&Split>, segment: &str) -> Option<String> {
     match (split, segment) {
         (_, "train") => None,
-        (None, _) => Some("without `split` every row trains".into()),
+        (None, _) => Some("without `split`, all rows are training rows".into()),
         (Some(Split::Random { folds: Some(_), .. } | Split::Time(TimeSplit { folds: Some(_), .. })), FOLDS) => None,
         (Some(Split::Column { folds: Some(_), .. }), FOLDS) => None,
-        (_, FOLDS) => Some("`split` makes no folds".into()),
+        (_, FOLDS) => Some("`split` does not set `folds`".into()),
         (Some(Split::Random { test: 0.0, .. }), "test") | (Some(Split::Random { validation: 0.0, .. }), "validation") => {
-            Some(format!("`split` gives none to {segment}"))
+            Some(format!("`split` assigns no rows to {segment}"))
         }
         (Some(Split::Time(TimeSplit { test: None, .. })), "test")
         | (Some(Split::Time(TimeSplit { validation: None, .. })), "validation") => {
-            Some(format!("`split` gives none to {segment}"))
+            Some(format!("`split` assigns no rows to {segment}"))
         }
         _ => None,
     }
 }
 
-/// JSON Schema of a column or a list of columns.
+/// Returns the JSON Schema of a column or a list of columns.
 pub fn columns_schema() -> Value {
     Range::Columns.schema()
 }
 
-/// JSON Schema of a whole job.
+/// Returns the JSON Schema of a job.
 pub fn schema() -> Value {
     json!({
         "type": "object",
         "required": ["version", "name"],
         "anyOf": [{"required": ["tables"]}, {"required": ["model"]}],
         "additionalProperties": false,
-        "patternProperties": {"^x-": {"description": "Ignored: a place for anchors"}},
+        "patternProperties": {"^x-": {"description": "Ignored; use it to define YAML anchors"}},
         "properties": {
             "version": {"const": 1},
-            "name": {"type": "string", "pattern": publish::NAME_PATTERN, "description": "The experiment; also the registry name unless publish.model says another"},
+            "name": {"type": "string", "pattern": publish::NAME_PATTERN, "description": "Experiment name; also the registered model name, unless publish.model overrides it"},
             "seed": {"type": "integer", "minimum": 0, "default": 0},
             "params": params::schema(),
             "model": predict::model_schema(),
             "tables": tables::schema(),
             "history": history::schema(),
-            "prepare": {"type": "string", "description": "SQL that makes the prepared rows; absent: the last table as it is"},
+            "prepare": {"type": "string", "description": "SQL query that produces the prepared rows; defaults to all rows of the last table"},
             "columns": columns::schema(),
             "checks": checks::schema(),
             "split": split::schema(),

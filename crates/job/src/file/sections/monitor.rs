@@ -1,4 +1,4 @@
-//! `monitor`: limits that hold for a model at work.
+//! Parser for the `monitor` section: thresholds on drift, predictions, fairness and quality of a model in production.
 
 use serde_json::{Value, json};
 use sheaf_learn::drift::{self, FIGURES};
@@ -10,7 +10,7 @@ use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{Node, Yaml, shorten};
 use crate::{Bound, Evaluate, Job, Monitor};
 
-const ALERTS: &str = "the address of a webhook is a secret: give `--alerts` to `sheaf coordinator`, `serve` or `monitor`";
+const ALERTS: &str = "a webhook URL is a secret: pass `--alerts` to `sheaf coordinator`, `serve` or `monitor`";
 
 const MONITOR: Grammar = Grammar {
     what: "`monitor`",
@@ -25,22 +25,22 @@ const MONITOR: Grammar = Grammar {
         ("alpha", "write `false_alarms`"),
         ("alerts", ALERTS),
         ("webhook", ALERTS),
-        ("retrain", "that is a trigger: `sheaf triggers add NAME job.yaml --on-limit MODEL@production`"),
+        ("retrain", "use a trigger: `sheaf triggers add NAME job.yaml --on-limit MODEL@production`"),
     ],
 };
 const OF_COLUMNS: Grammar = Grammar {
-    what: "a limit of `monitor`",
+    what: "a `monitor` threshold",
     keys: &["metric", "min", "max", "columns", "except"],
     peers: &[("method", "write `metric`"), ("threshold", "write `max`")],
     ..MONITOR
 };
 const OF_GROUPS: Grammar = Grammar { keys: &["metric", "min", "max", "columns"], ..OF_COLUMNS };
 
-/// Reads the section; `true` is one with the usual limits.
+/// Parses the section. `true` enables monitoring with the default thresholds.
 pub fn read(reader: &mut Reader<'_>, node: &Node, job: &Job) -> Option<Monitor> {
     if job.train.is_none() && job.model.is_none() && reader.diagnostics.is_empty() {
         reader
-            .error_at("monitor", "`monitor` without a model")
+            .error_at("monitor", "`monitor` requires a model")
             .help("add `train`, or name an existing model: `model: NAME@production`");
     }
     if !matches!(node.value, Yaml::Map(_)) {
@@ -56,13 +56,13 @@ pub fn read(reader: &mut Reader<'_>, node: &Node, job: &Job) -> Option<Monitor> 
     let false_alarms = fields.get("false_alarms").and_then(|n| reader.number(n, &fields.at("false_alarms")));
     if false_alarms.is_some_and(|rate| rate <= 0.0 || rate > 1.0) {
         reader
-            .error_at("monitor.false_alarms", "`false_alarms` is a share above 0, up to 1")
-            .help("write 0.01 for one look in a hundred");
+            .error_at("monitor.false_alarms", "`false_alarms` must be greater than 0 and at most 1")
+            .help("write 0.01 to allow a false alarm in one of a hundred monitoring runs");
     }
     let labels = fields.get("labels").and_then(|n| reader.name(n, &fields.at("labels")));
     if let Some(name) = labels.as_ref().filter(|name| job.model.is_none() && job.tables.iter().all(|table| table.name != **name))
     {
-        reader.error_at("monitor.labels", format!("there is no table `{}`", shorten(name))).help("name one of `tables`");
+        reader.error_at("monitor.labels", format!("unknown table `{}`", shorten(name))).help("use a table that is declared in `tables`");
     }
     let min_rows = fields.get("min_rows").and_then(|n| reader.integer(n, &fields.at("min_rows"), 1, u32::MAX.into()));
     Some(Monitor {
@@ -78,7 +78,7 @@ pub fn read(reader: &mut Reader<'_>, node: &Node, job: &Job) -> Option<Monitor> 
     })
 }
 
-/// One limit under a key of the section.
+/// Parses one threshold under the given key of the section.
 fn bound(reader: &mut Reader<'_>, node: &Node, at: &str, key: &str, evaluate: &Evaluate) -> Option<Bound> {
     let is_of_groups = matches!(key, "fairness" | "quality");
     let fields = reader.fields(node, at, if is_of_groups { &OF_GROUPS } else { &OF_COLUMNS }).filter(|fields| !fields.refused)?;
@@ -96,7 +96,7 @@ fn bound(reader: &mut Reader<'_>, node: &Node, at: &str, key: &str, evaluate: &E
     let [columns, except] =
         ["columns", "except"].map(|key| fields.get(key).and_then(|n| reader.names(n, &fields.at(key))).unwrap_or_default());
     if key == "fairness" && fields.get("columns").is_none() {
-        reader.missing(&fields, "columns").help("name the columns that say which group a row is of: `columns: [sex]`");
+        reader.missing(&fields, "columns").help("list the columns that define the groups: `columns: [sex]`");
     }
     let (min, max) = (min?, max?);
     limits::bounds(reader, &fields, min, max).then_some(Bound { metric, min, max, columns, except })
@@ -124,7 +124,7 @@ pub fn schema() -> Value {
         "drift": bounds, "prediction": bounds, "fairness": bounds, "quality": bounds,
         "slices": columns_schema(),
         "favorable": {"type": ["string", "number", "boolean"]},
-        "labels": {"type": "string", "description": "The table with labels that came later"},
+        "labels": {"type": "string", "description": "The table that holds delayed ground-truth labels"},
         "min_rows": {"type": "integer", "minimum": 1, "default": Monitor::default().least_rows()},
         "false_alarms": {"type": "number", "exclusiveMinimum": 0, "maximum": 1, "default": Monitor::default().alarm_rate()}
     }}]})

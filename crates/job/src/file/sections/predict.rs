@@ -1,4 +1,5 @@
-//! `predict`, `write` and `model`: rows that a model scores, stages that are written, an existing model.
+//! Parser for the `predict`, `write` and `model` sections: batch prediction, output of intermediate results, and use of
+//! an existing model.
 
 use std::path::Path;
 
@@ -34,7 +35,7 @@ const PREDICT: Grammar = Grammar {
         ("leafCol", "write `leaves: true`"),
         ("pred_leaf", "write `leaves: true`"),
         ("leaf", "write `leaves: true`"),
-        ("model", "the job's own model predicts; an existing one is named by `model` at the top"),
+        ("model", "`predict` uses the job's own model; to use an existing one, set the top-level key `model`"),
     ],
 };
 
@@ -45,15 +46,15 @@ const WRITE: Grammar = Grammar {
     later: &[],
     peers: &[
         ("append", "write `mode: append`"),
-        ("to", "write `prepared: FOLDER`, `features: FOLDER` or both"),
-        ("path", "write `prepared: FOLDER`, `features: FOLDER` or both"),
-        ("output", "write `prepared: FOLDER`, `features: FOLDER` or both"),
-        ("predictions", "write `predict: {to: FOLDER}`"),
+        ("to", "write `prepared: DIR`, `features: DIR` or both"),
+        ("path", "write `prepared: DIR`, `features: DIR` or both"),
+        ("output", "write `prepared: DIR`, `features: DIR` or both"),
+        ("predictions", "write `predict: {to: DIR}`"),
         ("matrix", "write `features`"),
     ],
 };
 
-/// What a reference to a model looks like: `name`, `name@version`, `name@alias`, `name@latest` or a job's id.
+/// Pattern of a model reference: `name`, `name@version`, `name@alias`, `name@latest` or a job ID.
 const MODEL_PATTERN: &str = "^[A-Za-z0-9._-]+(@[a-z0-9._-]+)?$";
 
 /// Reads the section `predict`.
@@ -67,7 +68,7 @@ pub fn read(reader: &mut Reader<'_>, node: &Node) -> Option<PredictSection> {
         Some(node) => folder(reader, node, &fields.at("to")),
         None => {
             if !fields.refused {
-                reader.missing(&fields, "to").help("name the folder that the predictions are written to: `to: scored/`");
+                reader.missing(&fields, "to").help("set the output directory for the predictions: `to: scored/`");
             }
             None
         }
@@ -76,7 +77,7 @@ pub fn read(reader: &mut Reader<'_>, node: &Node) -> Option<PredictSection> {
     Some(PredictSection { from, tables, filter, keep, to: to?, mode, format, details })
 }
 
-/// What becomes of rows that are there.
+/// Reads `mode`, the handling of existing rows in the output directory.
 fn mode(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Mode {
     let Some(node) = fields.get("mode") else { return Mode::default() };
     let names = Mode::ALL.map(|(name, _)| name);
@@ -84,7 +85,7 @@ fn mode(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Mode {
     Mode::ALL.into_iter().find(|(name, _)| chosen == Some(*name)).map_or_else(Mode::default, |(_, mode)| mode)
 }
 
-/// Formats that are written.
+/// Supported output formats.
 const WRITTEN: [Format; 2] = [Format::Parquet, Format::Delta];
 
 fn format(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Format> {
@@ -92,7 +93,7 @@ fn format(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Format> {
     WRITTEN.into_iter().find(|format| format.name() == chosen)
 }
 
-/// What is written beside the predictions.
+/// Reads the additional outputs to write with the predictions.
 fn details(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Details {
     let mut number = |key: &str, most: u32| fields.get(key).and_then(|n| switch(reader, n, &fields.at(key), most));
     let (explain, staged) = (number("explain", MOST_CONTRIBUTIONS as u32), number("staged", MOST_STEP));
@@ -104,16 +105,16 @@ fn details(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Details {
     }
 }
 
-/// Most trees from a stage to the next.
+/// Maximum number of trees between two staged predictions.
 const MOST_STEP: u32 = 100_000;
 
-/// `true`, or a number; nothing for `false` and what is wrong.
+/// Reads a boolean or a count. Returns `Some(None)` for `true`, and `None` for `false` or an invalid value.
 fn switch(reader: &mut Reader<'_>, node: &Node, path: &str, most: u32) -> Option<Option<u32>> {
     match reader.scalar(node, path)? {
         Core::Bool(on) => on.then_some(None),
         Core::Int(number) if (1..=i128::from(most)).contains(&number) => Some(u32::try_from(number).ok()),
         other => {
-            reader.found(node, path, &format!("true, false or a whole number from 1 to {most}"), &other);
+            reader.found(node, path, &format!("true, false or an integer from 1 to {most}"), &other);
             None
         }
     }
@@ -127,13 +128,13 @@ pub fn read_write(reader: &mut Reader<'_>, node: &Node) -> Write {
     let write = Write { prepared, features, mode: mode(reader, &fields), format: format(reader, &fields) };
     if fields.get("prepared").is_none() && fields.get("features").is_none() && !fields.refused {
         reader
-            .error(fields.place, "write", "`write` names no stage")
-            .help("write `prepared: FOLDER`, `features: FOLDER` or both");
+            .error(fields.place, "write", "`write` does not specify anything to write")
+            .help("write `prepared: DIR`, `features: DIR` or both");
     }
     write
 }
 
-/// Reads the reference of `model`.
+/// Reads the model reference in the top-level key `model`.
 pub fn read_model(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
     let text = reader.name(node, "model")?;
     let plain = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
@@ -143,57 +144,57 @@ pub fn read_model(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
     }
     let place = reader.place("model", node);
     reader
-        .error(place, "model", format!("`{}` is not a model", shorten(&text)))
+        .error(place, "model", format!("`{}` is not a valid model reference", shorten(&text)))
         .help("write NAME@VERSION, NAME@ALIAS or NAME@latest, as in `card-fraud@production`");
     None
 }
 
-/// A folder that is written.
+/// Reads the path of an output directory and makes it absolute.
 fn folder(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<String> {
     let text = reader.output_path(node, at)?;
     let place = reader.place(at, node);
     if text.chars().any(char::is_control) {
-        reader.error(place, at, "the path holds a control character");
+        reader.error(place, at, "the path contains a control character");
         return None;
     }
     if text.contains(['*', '?']) {
-        reader.error(place, at, format!("`{}` is a pattern; results are written to one folder", shorten(&text)));
+        reader.error(place, at, format!("`{}` is a glob pattern, but the output must be a single directory", shorten(&text)));
         return None;
     }
     if text.starts_with("http://") || text.starts_with("https://") {
-        reader.error(place, at, "a web server is only read").help(
-            "results are written to a folder, relative to the job file, or to an object store such as `s3://bucket/scores/`",
+        reader.error(place, at, "cannot write to an HTTP URL").help(
+            "use a directory relative to the job file, or an object store URL such as `s3://bucket/scores/`",
         );
         return None;
     }
     Some(reader.absolute(&text))
 }
 
-/// What only the job as a whole can say about its model and what it writes.
+/// Validates `model`, `predict` and `write` against the rest of the job.
 pub fn whole(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job) {
     let at = |key: &str| fields.entry(key).map(|e| e.place).unwrap_or_default();
     if job.model.is_some() {
         for key in ["split", "features", "train", "publish"] {
             if fields.entry(key).is_some() {
-                let message = format!("`{key}` beside `model`: the model is as it is, and every row is `test`");
+                let message = format!("`{key}` cannot be used with `model`: an existing model is not changed, and all rows are `test` rows");
                 reader.error(at(key), key, message).help(format!("remove `{key}`, or remove `model`"));
             }
         }
         if !job.evaluate.measures("test") {
             let place = reader.spans.get("evaluate.segments").unwrap_or_default();
-            let message = "there is nothing to measure: with `model` every row is `test`";
+            let message = "there is nothing to evaluate: with `model`, all rows are `test` rows";
             reader.error(place, "evaluate.segments", message).help("remove `segments`");
         }
         for (i, limit) in job.evaluate.limits.iter().enumerate().filter(|(_, l)| l.segment != "test") {
             let path = format!("evaluate.limits[{i}]");
             let place = reader.spans.get(&path).unwrap_or_default();
             let message =
-                format!("the limit on `{}.{}` has no rows: with `model` every row is `test`", limit.segment, limit.metric);
+                format!("the threshold on `{}.{}` has no rows to evaluate: with `model`, all rows are `test` rows", limit.segment, limit.metric);
             reader.error(place, &path, message).help(format!("write `test.{}`", limit.metric));
         }
     } else if job.predict.is_some() && job.train.is_none() {
         reader
-            .error(at("predict"), "predict", "`predict` without a model")
+            .error(at("predict"), "predict", "`predict` requires a model")
             .help("add `train`, or name an existing model: `model: NAME@latest`");
     }
     if let (Some(predict), None) = (&job.predict, &job.model) {
@@ -215,7 +216,7 @@ fn known_tables(reader: &mut Reader<'_>, job: &Job, predict: &PredictSection) {
     }
 }
 
-/// Folders that are written must not hold each other, and no table may read what the job writes.
+/// Checks that output directories do not overlap, and that no table would read the job's output.
 fn folders(reader: &mut Reader<'_>, job: &Job) {
     let outputs: Vec<(&str, &str)> = [
         ("predict.to", job.predict.as_ref().map(|p| p.to.as_str())),
@@ -229,20 +230,20 @@ fn folders(reader: &mut Reader<'_>, job: &Job) {
         let place = reader.spans.get(path).unwrap_or_default();
         let clash = outputs[..i].iter().find(|(_, other)| holds(to, other) || holds(other, to));
         if let Some((other, _)) = clash {
-            let message = format!("`{path}` and `{other}` are one folder, or one lies in the other");
-            reader.error(place, path, message).help("each needs a folder of its own");
+            let message = format!("`{path}` and `{other}` are the same directory, or one is inside the other");
+            reader.error(place, path, message).help("use a separate directory for each output");
         }
         let scored = job.predict.iter().flat_map(|p| &p.tables);
         let read =
             job.tables.iter().chain(scored).find(|t| t.sql.is_none() && !t.path.contains(['*', '?', '[']) && holds(&t.path, to));
         if let Some(table) = read {
-            let message = format!("`{path}` lies in the folder of table `{}`, which would read it the next time", table.name);
-            reader.error(place, path, message).help("write to a folder that no table reads");
+            let message = format!("`{path}` is inside the directory of table `{}`, so the next run would read the output as input", table.name);
+            reader.error(place, path, message).help("write to a directory that no table reads");
         }
     }
 }
 
-/// Whether a folder is another one or holds it, by name.
+/// Returns whether `outer` equals or contains `inner`, comparing the paths lexically.
 fn holds(outer: &str, inner: &str) -> bool {
     let plain = |path: &str| path.strip_prefix("file://").unwrap_or(path).to_owned();
     Path::new(&plain(inner)).starts_with(plain(outer))
@@ -255,18 +256,18 @@ pub fn schema() -> Value {
         "required": ["to"],
         "additionalProperties": false,
         "properties": {
-            "from": {"type": "string", "minLength": 1, "description": "Table or view whose rows are scored; absent: what prepare gives"},
+            "from": {"type": "string", "minLength": 1, "description": "Table or view to score; defaults to the result of prepare"},
             "tables": tables::schema(),
-            "where": {"type": "string", "minLength": 1, "description": "Only these rows are scored"},
+            "where": {"type": "string", "minLength": 1, "description": "SQL condition that selects the rows to score"},
             "keep": super::columns_schema(),
-            "to": {"type": "string", "minLength": 1, "description": "Folder, here or in an object store"},
+            "to": {"type": "string", "minLength": 1, "description": "Output directory, either local or in an object store"},
             "mode": mode_schema(),
-            "format": {"enum": WRITTEN.map(Format::name), "description": "What the folder becomes that is not there yet"},
+            "format": {"enum": WRITTEN.map(Format::name), "description": "Format of a newly created output directory"},
             "explain": {
                 "anyOf": [{"type": "boolean"}, {"type": "integer", "minimum": 1, "maximum": MOST_CONTRIBUTIONS}],
-                "description": "What each feature contributes to a row's score: all of them, or the N largest as a list"
+                "description": "Feature contributions (SHAP values) for each row: all of them, or the N largest as a list"
             },
-            "leaves": {"type": "boolean", "description": "The leaf of every tree that a row comes to, as a list"},
+            "leaves": {"type": "boolean", "description": "The leaf index that each row reaches in every tree, as a list"},
             "staged": {
                 "anyOf": [{"type": "boolean"}, {"type": "integer", "minimum": 1, "maximum": MOST_STEP}],
                 "description": "Predictions after each tree, or after every N-th, as a list"
@@ -294,5 +295,5 @@ fn mode_schema() -> Value {
 
 /// JSON Schema of `model`.
 pub fn model_schema() -> Value {
-    json!({"type": "string", "pattern": MODEL_PATTERN, "description": "An existing model stands in for features and train"})
+    json!({"type": "string", "pattern": MODEL_PATTERN, "description": "An existing model to use instead of the features and train sections"})
 }

@@ -1,4 +1,4 @@
-//! `publish`, and the names of the registry.
+//! Parser for the `publish` section, and validation of model registry names.
 
 use serde_json::{Value, json};
 use sheaf_learn::metrics::Metric;
@@ -9,7 +9,7 @@ use crate::{Contest, ExportFormat, Job, Publish};
 use crate::file::read::{Grammar, Reader};
 use crate::file::yaml::{Node, Yaml, shorten};
 
-/// What a registry name looks like.
+/// Pattern of a valid model name or alias.
 pub const NAME_PATTERN: &str = "^[a-z0-9][a-z0-9._-]{0,99}$";
 const MAX_NAME: usize = 100;
 
@@ -25,7 +25,7 @@ const PUBLISH: Grammar = Grammar {
         ("aliases", "write `alias`: one name"),
         ("format", "write `export: [onnx]`"),
         ("onnx", "write `export: [onnx]`"),
-        ("version", "versions count up by themselves"),
+        ("version", "version numbers are assigned automatically"),
     ],
 };
 
@@ -37,14 +37,15 @@ const PROMOTE: Grammar = Grammar {
     peers: &[("alias", "write `to`")],
 };
 
-/// Reads the section. What `promote` needs to be measured goes into the job's evaluation.
+/// Parses the section. A `promote` rule is stored in the job's evaluation settings, because it determines what is
+/// evaluated.
 pub fn read(reader: &mut Reader<'_>, node: &Node, job: &mut Job) -> Option<Publish> {
     let fields = reader.fields(node, "publish", &PUBLISH)?;
     let model = fields.get("model").and_then(|n| registry_name(reader, n, "publish.model"));
     let alias = fields.get("alias").and_then(|n| alias(reader, n, "publish.alias"));
     if let Some(contest) = fields.get("promote").and_then(|n| contest(reader, n, job)) {
         if alias.as_ref() == Some(&contest.alias) {
-            let message = format!("`alias` makes every model `{}`, better or not", contest.alias);
+            let message = format!("`alias` assigns `{}` to every new model, which bypasses `promote`", contest.alias);
             reader.error_at("publish.alias", message).help("remove it, or write `alias: candidate`");
         }
         job.evaluate.confidence.get_or_insert_default();
@@ -54,15 +55,15 @@ pub fn read(reader: &mut Reader<'_>, node: &Node, job: &mut Job) -> Option<Publi
     Some(Publish { model, alias, export })
 }
 
-/// An alias alone, or a map that says more.
+/// Reads `promote`, which is either an alias or a map with further settings.
 fn contest(reader: &mut Reader<'_>, node: &Node, job: &Job) -> Option<Contest> {
     let (at, train) = ("publish.promote", job.train.as_ref()?);
     let task = (registry::learner(&train.algorithm).ok()?.task)(&train.params)?;
     if reader.diagnostics.is_empty()
         && (super::empty_segment(job.split.as_ref(), "test").is_some() || !job.evaluate.measures("test"))
     {
-        let hint = "keep the newest rows for it: `split: {by: time, test: 14d}`";
-        reader.error_at(at, "`promote` compares two models on test rows, and none are measured").help(hint);
+        let hint = "hold out the most recent rows: `split: {by: time, test: 14d}`";
+        reader.error_at(at, "`promote` compares two models on the test split, but no test rows are evaluated").help(hint);
     }
     if !matches!(node.value, Yaml::Map(_)) {
         let metric = job.evaluate.metric_names(task).into_iter().next()?;
@@ -76,7 +77,7 @@ fn contest(reader: &mut Reader<'_>, node: &Node, job: &Job) -> Option<Contest> {
     Some(Contest { alias, metric, maximize, by })
 }
 
-/// One format or several, none twice.
+/// Reads one export format or a list of distinct formats.
 fn exports(reader: &mut Reader<'_>, node: &Node) -> Vec<ExportFormat> {
     let known = ExportFormat::ALL.map(ExportFormat::name);
     let mut out = Vec::new();
@@ -85,29 +86,29 @@ fn exports(reader: &mut Reader<'_>, node: &Node) -> Vec<ExportFormat> {
         let format = ExportFormat::ALL.into_iter().find(|format| format.name() == name);
         if format.is_some_and(|format| out.contains(&format)) {
             let place = reader.place(&at, item);
-            reader.error(place, &at, format!("`{name}` is given twice"));
+            reader.error(place, &at, format!("`{name}` is listed twice"));
         }
         out.extend(format);
     }
     out
 }
 
-/// Whether a text is what [`NAME_PATTERN`] says.
+/// Returns whether a name matches [`NAME_PATTERN`].
 pub fn is_registry_name(name: &str) -> bool {
     name.len() <= MAX_NAME
         && name.starts_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit())
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '.' | '_' | '-'))
 }
 
-/// Lower-case letters, digits, `.`, `_` and `-`, starting with a letter or digit.
+/// Reads a registry name: lower-case letters, digits, `.`, `_` and `-`, starting with a letter or digit.
 pub fn registry_name(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<String> {
     let name = reader.name(node, at)?;
     if is_registry_name(&name) {
         return Some(name);
     }
     let place = reader.place(at, node);
-    let error = reader.error(place, at, format!("`{}` cannot be a name in the registry", shorten(&name)));
-    error.help(format!("use up to {MAX_NAME} of a-z, 0-9, `.`, `_` and `-`, starting with a letter or digit"));
+    let error = reader.error(place, at, format!("`{}` is not a valid registry name", shorten(&name)));
+    error.help(format!("use up to {MAX_NAME} characters from a-z, 0-9, `.`, `_` and `-`, starting with a letter or digit"));
     None
 }
 
@@ -119,7 +120,7 @@ fn alias(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<String> {
         return None;
     }
     if alias.chars().all(|c| c.is_ascii_digit()) {
-        reader.error(place, at, format!("the alias `{alias}` would read as a version")).help("an alias may not be a number");
+        reader.error(place, at, format!("the alias `{alias}` would be mistaken for a version number")).help("an alias may not be a number");
         return None;
     }
     Some(alias)

@@ -1,4 +1,4 @@
-//! The keys of `evaluate` that look at a model more closely: `slices`, `fairness`, `confidence`, `explain`.
+//! Parser for the model analysis keys of `evaluate`: `slices`, `fairness`, `confidence` and `explain`.
 
 use serde_json::{Value, json};
 
@@ -23,16 +23,16 @@ const EXPLAIN: Grammar = Grammar {
     ..FAIRNESS
 };
 
-/// Fewest and most replicates.
+/// Minimum and maximum number of bootstrap replicates.
 const REPLICATES: (u32, u32) = (20, 10_000);
-/// Usual and most repeats.
+/// Default and maximum number of permutation repeats.
 const REPEATS: (u32, u32) = (3, 100);
 
-/// Columns; a list among them is a crossing.
+/// Reads slice columns. A nested list slices by the combination of its columns.
 pub fn slices(reader: &mut Reader<'_>, node: &Node, at: &str) -> Vec<Vec<String>> {
     let items = reader.items(node, at);
     if items.is_empty() {
-        reader.error_at(at, format!("`{at}` is empty")).help("name at least one column, or remove the key");
+        reader.error_at(at, format!("`{at}` is empty")).help("list at least one column, or remove the key");
     }
     items.into_iter().filter_map(|(at, item)| reader.names(item, &at)).collect()
 }
@@ -44,7 +44,7 @@ pub fn fairness(reader: &mut Reader<'_>, node: &Node) -> Option<Fairness> {
     }
     let fields = reader.fields(node, at, &FAIRNESS).filter(|fields| !fields.refused)?;
     let Some(columns) = fields.get("columns") else {
-        reader.missing(&fields, "columns").help("name the columns that say which group a row is of: `columns: [sex]`");
+        reader.missing(&fields, "columns").help("list the columns that define the groups: `columns: [sex]`");
         return None;
     };
     let favorable = fields.get("favorable").map_or(Some(Value::Bool(true)), |n| reader.json(n, &fields.at("favorable")))?;
@@ -58,7 +58,7 @@ pub fn confidence(reader: &mut Reader<'_>, node: &Node) -> Option<Confidence> {
         Core::Bool(is_wanted) => is_wanted.then_some(usual.level),
         Core::Float(level) if (0.5..1.0).contains(&level) => Some(level),
         other => {
-            reader.found(node, at, "a level from 0.5 to below 1", &other).help("write 0.95 for 95 %");
+            reader.found(node, at, "a confidence level of at least 0.5 and less than 1", &other).help("write 0.95 for 95 %");
             None
         }
     };

@@ -1,4 +1,5 @@
-//! `tune.space`: settings by their paths in the file, each with a list of values or a range.
+//! Parser for `tune.space`, the hyperparameter search space. Each key is the path of a setting, and each value is a
+//! list of choices or a range.
 
 use serde_json::{Value, json};
 use sheaf_learn::parameter::{Param, Range};
@@ -21,24 +22,24 @@ const RANGE: Grammar = Grammar {
     later: &[],
     peers: &[
         ("loguniform", "write `log`"),
-        ("randint", "write `int`; both ends belong to it"),
-        ("choice", "write the list alone"),
-        ("values", "write the list alone"),
+        ("randint", "write `int`; both bounds are inclusive"),
+        ("choice", "give the list of values directly"),
+        ("values", "give the list of values directly"),
         ("min", "write `uniform: [MIN, MAX]`"),
         ("low", "write `uniform: [LOW, HIGH]`"),
     ],
 };
 
-/// What a path leads to.
+/// The setting that a search space key refers to.
 struct Setting {
-    /// The path with our names.
+    /// The path, with aliases replaced by canonical names.
     path: String,
     learners: Vec<usize>,
-    /// None for a key inside a parameter.
+    /// The parameter's definition, or `None` if the path refers to a key nested inside a parameter.
     row: Option<&'static Param>,
 }
 
-/// Reads the space into a search whose learners are known.
+/// Parses the search space into `tune`, whose learners must already be set.
 pub fn read(reader: &mut Reader<'_>, node: &Node, job: &Job, tune: &mut Tune) {
     for entry in reader.entries(node, "tune.space").unwrap_or_default().iter().filter(|entry| !entry.value.is_null()) {
         let at = join("tune.space", &entry.key);
@@ -50,14 +51,14 @@ pub fn read(reader: &mut Reader<'_>, node: &Node, job: &Job, tune: &mut Tune) {
             _ => {
                 let hint = format!("write `train.{}`, or `features.STEP.KEY`", entry.key.rsplit('.').next().unwrap_or_default());
                 reader
-                    .error(entry.place, &at, format!("`{}` is no setting of `train` or `features`", shorten(&entry.key)))
+                    .error(entry.place, &at, format!("`{}` is not a setting of `train` or `features`", shorten(&entry.key)))
                     .help(hint);
                 None
             }
         };
         let Some(Setting { path, learners, row }) = setting else { continue };
         if tune.space.iter().any(|other| other.path == path && other.learners.iter().any(|one| learners.contains(one))) {
-            reader.error(entry.place, &at, format!("`{path}` is searched twice")).help("keep one of them");
+            reader.error(entry.place, &at, format!("`{path}` appears twice in the search space")).help("keep one of them");
         } else if let Some(domain) = domain(reader, &entry.value, &at, row) {
             reader.spans.insert(format!("tune.space[{}]", tune.space.len()), reader.place(&at, &entry.value));
             tune.space.push(Axis { path, learners, domain });
@@ -65,7 +66,8 @@ pub fn read(reader: &mut Reader<'_>, node: &Node, job: &Job, tune: &mut Tune) {
     }
 }
 
-/// `train.l2` is of every learner that has it, `train[1].l2` of the second.
+/// Resolves a learner setting. `train.l2` applies to every learner that has the parameter, and `train[1].l2` only to
+/// the second learner.
 fn of_learners(reader: &mut Reader<'_>, (entry, at): (&Entry, &str), (head, rest): (&str, &str), tune: &Tune) -> Option<Setting> {
     let (name, inner) = rest.split_at(rest.find('.').unwrap_or(rest.len()));
     let meant = tune.learners.iter().enumerate().filter(|(number, _)| head == "train" || head == format!("train[{number}]"));
@@ -76,8 +78,8 @@ fn of_learners(reader: &mut Reader<'_>, (entry, at): (&Entry, &str), (head, rest
     };
     let Some((_, first)) = meant.iter().find(|(_, learner)| param_of(learner).is_some()).or(meant.first()) else {
         reader
-            .error(entry.place, at, format!("there is no `{}`", shorten(head)))
-            .help(format!("`train` has {}, from [0] on", tune.learners.len()));
+            .error(entry.place, at, format!("`{}` does not exist", shorten(head)))
+            .help(format!("the number of learners in `train` is {}, and indices start at [0]", tune.learners.len()));
         return None;
     };
     let param = train::named(reader, &Entry { key: name.to_owned(), ..entry.clone() }, first, at)?;
@@ -94,8 +96,8 @@ fn of_step(reader: &mut Reader<'_>, (entry, at): (&Entry, &str), rest: &str, job
     };
     let Takes::Keys(rows, _) = steps::called(&step.name)?.takes else {
         reader
-            .error(entry.place, at, format!("`{}` has no settings", step.name))
-            .help("make all columns, and search `features.drop.columns`");
+            .error(entry.place, at, format!("`{}` has no tunable settings", step.name))
+            .help("create all candidate columns, and search over `features.drop.columns`");
         return None;
     };
     let Some(row) = rows.iter().find(|row| row.is_called(key)) else {
@@ -114,13 +116,13 @@ fn domain(reader: &mut Reader<'_>, node: &Node, at: &str, row: Option<&Param>) -
     }
     let mut values = Vec::new();
     for (at, item) in reader.items(node, at) {
-        // Learners judge their own values, when all are together.
+        // Learner parameters are validated later, in combination with each other.
         let value = match row.filter(|_| at.starts_with("tune.space.features.")) {
             Some(row) => arguments::value(reader, row, item, &at)?,
             None => reader.json(item, &at)?,
         };
         if values.contains(&value) {
-            reader.error_at(&at, format!("{value} is given twice"));
+            reader.error_at(&at, format!("{value} is listed twice"));
         }
         values.push(value);
     }
@@ -135,17 +137,17 @@ fn range(reader: &mut Reader<'_>, node: &Node, at: &str, row: Option<&Param>) ->
     let fields = reader.fields(node, at, &RANGE).filter(|fields| !fields.refused)?;
     let scales: Vec<(&str, &Node)> = SCALES.into_iter().filter_map(|scale| Some((scale, fields.get(scale)?))).collect();
     let [(scale, ends)] = scales[..] else {
-        reader.error_at(at, "a range has one scale").help("write `{log: [1e-6, 1]}`, `{uniform: [0.5, 1]}` or `{int: [2, 10]}`");
+        reader.error_at(at, "a range must have exactly one of `log`, `uniform` and `int`").help("write `{log: [1e-6, 1]}`, `{uniform: [0.5, 1]}` or `{int: [2, 10]}`");
         return None;
     };
     let at = &fields.at(scale);
     let ends: Vec<f64> = reader.items(ends, at).into_iter().map(|(at, end)| reader.number(end, &at)).collect::<Option<_>>()?;
     let (log, whole) = (scale == "log", scale == "int" || row.is_some_and(|row| matches!(row.range, Range::Whole(..))));
     let interval = match ends[..] {
-        [low, _] if log && low <= 0.0 => Err("a logarithmic range begins above 0".to_owned()),
-        [low, high] if whole && (low.fract() != 0.0 || high.fract() != 0.0) => Err("its ends must be whole numbers".to_owned()),
+        [low, _] if log && low <= 0.0 => Err("the lower bound of a logarithmic range must be greater than 0".to_owned()),
+        [low, high] if whole && (low.fract() != 0.0 || high.fract() != 0.0) => Err("the bounds of this range must be integers".to_owned()),
         [low, high] if low < high => Ok(Interval { low, high, log, whole }),
-        _ => Err("a range is two numbers, the smaller one first".to_owned()),
+        _ => Err("a range must be two numbers in increasing order".to_owned()),
     };
     let allowed =
         interval.and_then(|interval| match row.filter(|row| !interval.steps(2).iter().all(|end| row.range.holds(end))) {
@@ -158,7 +160,7 @@ fn range(reader: &mut Reader<'_>, node: &Node, at: &str, row: Option<&Param>) ->
     Some(Domain::Choices(interval.steps(steps as usize)))
 }
 
-/// JSON Schema of the space.
+/// Returns the JSON Schema of the search space.
 pub fn schema() -> Value {
     let ends = json!({"type": "array", "items": {"type": "number"}, "minItems": 2, "maxItems": 2});
     json!({

@@ -1,4 +1,4 @@
-//! `split`: how rows get their segment.
+//! Parser for the `split` section, which assigns rows to the train, validation and test splits.
 
 use serde_json::{Value, json};
 
@@ -27,18 +27,18 @@ const PEERS: &[(&str, &str)] = &[
     ("k_fold", "write `folds`"),
     ("nfolds", "write `folds`"),
     ("n_splits", "write `folds`"),
-    ("train_size", "train is what `test` and `validation` leave"),
+    ("train_size", "the training split is whatever `test` and `validation` leave over"),
     ("random_state", "write `seed`"),
-    ("shuffle", "rows are drawn by a hash of their id; there is nothing to shuffle"),
+    ("shuffle", "rows are assigned by a hash of their ID, so shuffling is unnecessary"),
     ("stratify", "write `by: stratified`, and `column` if it is not the target"),
     ("type", "write `by`"),
     ("method", "write `by`"),
     ("strategy", "write `by`"),
-    ("train", "train is what `test` and `validation` leave"),
-    ("column", "it belongs to `by: column`, `by: time`, `by: group` and `by: stratified`"),
-    ("gap", "it belongs to `by: time`"),
+    ("train", "the training split is whatever `test` and `validation` leave over"),
+    ("column", "it applies only to `by: column`, `by: time`, `by: group` and `by: stratified`"),
+    ("gap", "it applies only to `by: time`"),
     ("embargo", "write `gap`"),
-    ("seed", "it belongs to `by: random`"),
+    ("seed", "it applies only to `by: random`, `by: group` and `by: stratified`"),
 ];
 
 const RANDOM: Grammar = Grammar {
@@ -59,16 +59,16 @@ const TIME: Grammar =
 
 const TABLES: Grammar = Grammar { what: "a split by tables", keys: &["by", "train", "validation", "test", "folds"], ..RANDOM };
 
-/// The view that a split by tables makes, and its column that says the segment.
+/// The name of the view that `by: tables` creates, and of its column that holds the split.
 const VIEW: (&str, &str) = ("split", "segment");
 
-/// Fewest and most folds.
+/// Minimum and maximum number of folds.
 const FOLDS: (i128, i128) = (2, 20);
 
 const COLUMN: Grammar =
     Grammar { what: "a split by column", keys: &["by", "column", "train", "validation", "test", "folds"], ..RANDOM };
 
-/// Reads the section. A group that it names becomes a role; a split by tables adds a view of them all.
+/// Parses the section. `by: group` sets the group role in `columns`, and `by: tables` appends a view to `tables`.
 pub fn read(reader: &mut Reader<'_>, node: &Node, columns: &mut Roles, tables: &mut Vec<Table>) -> Option<Split> {
     match by(reader, node)? {
         "column" => {
@@ -89,7 +89,7 @@ pub fn read(reader: &mut Reader<'_>, node: &Node, columns: &mut Roles, tables: &
                 columns.group = Some(reader.name(node, "split.column")?);
             }
             if columns.group.is_none() && !fields.refused {
-                reader.missing(&fields, "column").help("the prepared column that says whose row it is: `column: customer_id`");
+                reader.missing(&fields, "column").help("set the prepared column that identifies each row's group: `column: customer_id`");
                 return None;
             }
             random(reader, &fields)
@@ -105,14 +105,14 @@ pub fn read(reader: &mut Reader<'_>, node: &Node, columns: &mut Roles, tables: &
     }
 }
 
-/// As random, with the same shares of every class.
+/// Parses a stratified split: a random split that preserves the class proportions.
 fn stratified(reader: &mut Reader<'_>, fields: &Fields<'_>, columns: &Roles) -> Option<Split> {
     let column = match fields.get("column") {
         Some(node) => Some(reader.name(node, "split.column")?),
         None => None,
     };
     if column.is_none() && columns.target.is_none() && !fields.refused {
-        reader.missing(fields, "column").help("the prepared column with the classes; where there is a target, it is that");
+        reader.missing(fields, "column").help("set the prepared column that holds the classes; it defaults to the target, if there is one");
         return None;
     }
     if let Some((role, name)) =
@@ -123,16 +123,16 @@ fn stratified(reader: &mut Reader<'_>, fields: &Fields<'_>, columns: &Roles) -> 
             .error(
                 fields.place,
                 "split.by",
-                format!("rows of one `{name}` stay together, and a stratified split would part them"),
+                format!("rows with the same `{name}` must stay together, but a stratified split would separate them"),
             )
-            .help(format!("write `by: group`, or leave `columns.{role}` out"));
+            .help(format!("write `by: group`, or remove `columns.{role}`"));
         return None;
     }
     let Split::Random { test, validation, seed, folds, .. } = random(reader, fields)? else { return None };
     Some(Split::Random { test, validation, seed, folds, strata: Some(Strata { column, cuts: Vec::new() }), groups: Vec::new() })
 }
 
-/// Where a segment of a split by time begins.
+/// Reads the start of the test or validation period in a time-based split.
 fn since(reader: &mut Reader<'_>, fields: &Fields<'_>, key: &str) -> Option<Option<Since>> {
     let Some(node) = fields.get(key) else { return Some(None) };
     let at = fields.at(key);
@@ -146,8 +146,8 @@ fn since(reader: &mut Reader<'_>, fields: &Fields<'_>, key: &str) -> Option<Opti
         _ => None,
     };
     if since.is_none() {
-        let help = "`30d` counts back from the newest row, `2026-06-01` is a date, `0.2` a share of all rows";
-        reader.expected(node, &at, "a stretch of time, a date or a share").help(help);
+        let help = "`30d` counts back from the most recent row, `2026-06-01` is a date, and `0.2` is a fraction of all rows";
+        reader.expected(node, &at, "a duration, a date or a fraction").help(help);
     }
     since.map(Some)
 }
@@ -169,7 +169,7 @@ fn time(reader: &mut Reader<'_>, fields: &Fields<'_>, columns: &Roles) -> Option
             note_minutes(reader, node, "split.gap", &text);
             let length = Length::read(&text);
             if length.is_none() {
-                reader.expected(node, "split.gap", "a stretch of time").help("write `30d`, `12h` or `2w`");
+                reader.expected(node, "split.gap", "a duration").help("write `30d`, `12h` or `2w`");
             }
             length?.seconds
         }
@@ -183,11 +183,11 @@ fn time(reader: &mut Reader<'_>, fields: &Fields<'_>, columns: &Roles) -> Option
         return None;
     }
     if column.is_none() && columns.time.is_none() {
-        reader.missing(fields, "column").help("the prepared column with a row's time; or name it `columns: {time: …}`");
+        reader.missing(fields, "column").help("set the prepared column that holds each row's time, either here or as `columns: {time: …}`");
         return None;
     }
     if test.is_none() && (validation.is_none() || folds.is_some()) {
-        reader.missing(fields, "test").help("write `test: 30d`: the newest thirty days test the model; folds are as long");
+        reader.missing(fields, "test").help("write `test: 30d` to test on the most recent 30 days; each fold has the same length");
         return None;
     }
     if folds.is_some() && validation.is_some() {
@@ -197,7 +197,7 @@ fn time(reader: &mut Reader<'_>, fields: &Fields<'_>, columns: &Roles) -> Option
     Some(Split::Time(TimeSplit { column, test, validation, gap, folds, ..TimeSplit::default() }))
 }
 
-/// All rows of the tables, with the segment as a column.
+/// Parses `by: tables`, and appends a view that is the union of the tables with the split as a column.
 fn by_tables(reader: &mut Reader<'_>, fields: &Fields<'_>, tables: &mut Vec<Table>) -> Option<Split> {
     let folds = folds_alone(reader, fields)?;
     let mut parts = Vec::new();
@@ -208,18 +208,18 @@ fn by_tables(reader: &mut Reader<'_>, fields: &Fields<'_>, tables: &mut Vec<Tabl
         if tables.iter().all(|table| table.name != name) {
             let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
             let place = reader.place(&at, node);
-            reader.error(place, &at, format!("there is no table `{}`", shorten(&name))).help(did_you_mean(&name, &known));
+            reader.error(place, &at, format!("unknown table `{}`", shorten(&name))).help(did_you_mean(&name, &known));
             return None;
         }
         parts.push(format!("SELECT *, '{segment}' AS {} FROM \"{name}\"", VIEW.1));
     }
     if parts.len() < 2 && !fields.refused {
-        reader.missing(fields, "train").help("name a table for each segment: `{by: tables, train: old_rows, test: new_rows}`");
+        reader.missing(fields, "train").help("set a table for each split: `{by: tables, train: old_rows, test: new_rows}`");
         return None;
     }
     if tables.iter().any(|table| table.name == VIEW.0) {
-        let message = format!("there is a table `{}` already", VIEW.0);
-        reader.error(fields.place, "split", message).help("give it another name: a split by tables makes one");
+        let message = format!("a table named `{}` already exists", VIEW.0);
+        reader.error(fields.place, "split", message).help("rename the table: `by: tables` creates a view with that name");
         return None;
     }
     reader.spans.insert(join("tables", VIEW.0), fields.place);
@@ -242,7 +242,7 @@ fn folds(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Option<u32>> {
     }
 }
 
-/// The folds of a split that names its segments: validation is not among them then.
+/// Reads `folds`, and rejects it if `validation` is also set.
 fn folds_alone(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Option<u32>> {
     let folds = folds(reader, fields)?;
     if folds.is_some() && fields.get("validation").is_some() {
@@ -255,11 +255,11 @@ fn folds_alone(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Option<u3
 fn no_validation_beside_folds(reader: &mut Reader<'_>, fields: &Fields<'_>) {
     let place = reader.spans.get("split.validation").unwrap_or(fields.place);
     reader
-        .error(place, "split.validation", "folds take the place of validation rows")
-        .help("leave `validation` out: each fold validates a model of the others");
+        .error(place, "split.validation", "`folds` and `validation` cannot be used together")
+        .help("remove `validation`: each fold validates a model that is trained on the other folds");
 }
 
-/// The kind of split. Anything else in the section is read only if the kind is known.
+/// Reads the kind of split. The rest of the section is parsed only if the kind is valid.
 fn by(reader: &mut Reader<'_>, node: &Node) -> Option<&'static str> {
     let Yaml::Map(entries) = &node.value else {
         reader.expected(node, "split", "a map").help("write `split: {by: random, test: 0.2}`");
@@ -291,14 +291,14 @@ fn random(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
         return None;
     }
     if test + validation >= 1.0 {
-        let message = format!("test {test} and validation {validation} leave no row for training");
-        reader.error(fields.place, "split", message).help("together they must be below 1");
+        let message = format!("test {test} and validation {validation} leave no rows for training");
+        reader.error(fields.place, "split", message).help("their sum must be less than 1");
         return None;
     }
     if test + validation == 0.0 && folds.is_none() && !fields.refused {
         reader
-            .error(fields.place, "split", "the split gives rows to neither test nor validation")
-            .help("write `test: 0.2` or `folds: 5`, or remove `split`: then every row trains");
+            .error(fields.place, "split", "the split has neither test nor validation rows")
+            .help("write `test: 0.2` or `folds: 5`, or remove `split` to train on all rows");
         return None;
     }
     Some(Split::Random {
@@ -334,7 +334,7 @@ fn column(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
     let (train, validation, test) = (value(reader, "train")?, value(reader, "validation")?, value(reader, "test")?);
     let Some(node) = fields.get("column") else {
         if !fields.refused {
-            reader.missing(fields, "column").help("the prepared column that says train, validation or test");
+            reader.missing(fields, "column").help("set the prepared column whose values are train, validation or test");
         }
         return None;
     };
@@ -342,7 +342,7 @@ fn column(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
     let words = [("train", &train), ("validation", &validation), ("test", &test)];
     let words = words.map(|(segment, word)| word.clone().unwrap_or_else(|| segment.to_owned()));
     if words[0] == words[1] || words[0] == words[2] || words[1] == words[2] {
-        let message = format!("two segments have the same value: {}", words.join(", "));
+        let message = format!("two splits have the same value: {}", words.join(", "));
         reader.error(fields.place, "split", message).help("train, validation and test need different values");
         return None;
     }
@@ -357,7 +357,8 @@ fn column(reader: &mut Reader<'_>, fields: &Fields<'_>) -> Option<Split> {
     })
 }
 
-/// Tells of what a random split puts on both sides: earlier and later rows, and an entity that has rows at several times.
+/// Adds notes about data leakage in a random split: training on rows that are later than test rows, and the same entity
+/// on both sides.
 pub fn tell_leaks(reader: &mut Reader<'_>, job: &Job) {
     let Roles { key, time, group, query, .. } = &job.columns;
     let is_time =
@@ -369,7 +370,7 @@ pub fn tell_leaks(reader: &mut Reader<'_>, job: &Job) {
     let place = reader.spans.get("split").unwrap_or_default();
     if let Some(time) = time {
         let message =
-            format!("a random split trains on rows of a later `{time}` than those that test: `by: time` tests by the newest");
+            format!("a random split trains on rows with a later `{time}` than some test rows, which can leak the future; `by: time` tests on the most recent rows");
         reader.note(place, "split", message);
     }
     if group.is_some() || query.is_some() || entity.is_empty() || entity.len() == key.len() {
@@ -377,7 +378,7 @@ pub fn tell_leaks(reader: &mut Reader<'_>, job: &Job) {
     }
     let entity = entity.join(", ");
     let message = format!(
-        "rows of one `{entity}` at other times stand on both sides of a random split: `by: time` tests by later rows, `by: group` by others"
+        "a random split puts rows of the same `{entity}` at different times in both the training and the test data; `by: time` tests on later rows, and `by: group` on other entities"
     );
     reader.note(place, "split", message);
 }
@@ -388,7 +389,7 @@ pub fn schema() -> Value {
     let word = json!({"type": "string", "minLength": 1});
     let folds = json!({"type": "integer", "minimum": FOLDS.0 as i64, "maximum": FOLDS.1 as i64});
     let since = json!({
-        "description": "30d: back from the newest row; 2026-06-01: a date; 0.2: a share of all rows",
+        "description": "A duration before the most recent row (30d), a date (2026-06-01), or a fraction of all rows (0.2)",
         "type": ["string", "number"]
     });
     json!({"oneOf": [
@@ -410,7 +411,7 @@ pub fn schema() -> Value {
             "additionalProperties": false,
             "properties": {
                 "by": {"enum": ["random", "group", "stratified"]},
-                "column": {"type": "string", "minLength": 1, "description": "With by: group, whose rows stay together; with by: stratified the classes, which are else those of the target"},
+                "column": {"type": "string", "minLength": 1, "description": "With by: group, the column whose groups stay together. With by: stratified, the class column, which defaults to the target"},
                 "test": fraction,
                 "validation": fraction,
                 "folds": folds,

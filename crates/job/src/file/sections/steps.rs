@@ -1,4 +1,4 @@
-//! Reads the arguments of feature steps, and their JSON Schema, from the rows of [`STEPS`].
+//! Parses the arguments of feature steps and generates their JSON Schema, using the definitions in [`STEPS`].
 
 use serde_json::{Map, Value, json};
 
@@ -9,31 +9,31 @@ use crate::file::read::{Reader, join};
 use crate::file::suggest::folded;
 use crate::file::yaml::{Node, shorten};
 
-/// Keys of other tools that are said otherwise, of every step.
+/// Keys from other tools that have no direct equivalent, each with the hint to show. They apply to every step.
 const FOREIGN: &[(&str, &str)] = &[
-    ("outputCols", "leave it out: the columns are replaced in place"),
-    ("missing_values", "null and NaN are missing; turn other codes into null with a `sql` step"),
+    ("outputCols", "remove it: the columns are replaced in place"),
+    ("missing_values", "null and NaN count as missing; convert other markers to null with a `sql` step"),
     ("handle_unknown", "write `unknown: zero` (scikit-learn's `ignore`) or `unknown: error`"),
     ("handleInvalid", "write `unknown: zero` or `unknown: error`"),
     ("drop_first", "write `drop: first`"),
     ("dropLast", "write `drop: first`"),
-    ("min", "write `range: [0, 1]`, with the ends that you want"),
-    ("max", "write `range: [0, 1]`, with the ends that you want"),
-    ("quantile_range", "write `quantiles: [0.25, 0.75]`, as shares of 1"),
-    ("splits", "write `edges`, without the infinite ones at both ends"),
+    ("min", "write `range: [0, 1]` with the bounds that you want"),
+    ("max", "write `range: [0, 1]` with the bounds that you want"),
+    ("quantile_range", "write `quantiles: [0.25, 0.75]`, as fractions instead of percentages"),
+    ("splits", "write `edges`, without the infinite first and last values"),
     ("interaction_only", "use the step `interaction`"),
-    ("include_bias", "leave it out: learners add the constant themselves"),
-    ("encode", "leave it out: follow it with `one_hot` to have a slot for each bin"),
+    ("include_bias", "remove it: learners add the intercept themselves"),
+    ("encode", "remove it: add a `one_hot` step afterward to get one feature per bin"),
     ("use_encoded_value", "write `unknown: missing`"),
     ("unknown_value", "write `unknown: missing`"),
     ("p", "write `norm: l1`, `l2` or `max`"),
-    ("sparse_output", "leave it out: the encoding is never materialised"),
+    ("sparse_output", "remove it: the encoding is never materialized"),
 ];
 
-/// Keys that are reserved and do not work yet.
+/// Reserved keys, which are not supported yet.
 const LATER: &[&str] = &["clip", "max_categories", "min_frequency", "alternate_sign", "time_zone"];
 
-/// The step that a name means, ours or another tool's.
+/// Looks up a step by name or alias.
 pub fn called(name: &str) -> Option<&'static Step> {
     let alike = |step: &&Step| std::iter::once(&step.name).chain(step.same).any(|known| folded(known) == folded(name));
     STEPS.iter().find(|step| step.name == name).or_else(|| STEPS.iter().find(alike))
@@ -61,7 +61,7 @@ pub fn read(reader: &mut Reader<'_>, step: &'static Step, node: &Node, at: &str)
     }
 }
 
-/// Name and text, in the order of the file.
+/// Reads a map from column names to strings or SQL expressions, in file order.
 fn pairs(reader: &mut Reader<'_>, node: &Node, at: &str, sql: bool) -> Option<Vec<(String, String)>> {
     let entries = reader.entries(node, at)?;
     if entries.is_empty() {
@@ -73,7 +73,7 @@ fn pairs(reader: &mut Reader<'_>, node: &Node, at: &str, sql: bool) -> Option<Ve
     for entry in entries {
         let at = join(at, &entry.key);
         if entry.key.trim().is_empty() {
-            reader.error(entry.place, &at, "a column has no name");
+            reader.error(entry.place, &at, "the column name is empty");
             continue;
         }
         let value = if entry.value.is_null() {
@@ -101,7 +101,7 @@ fn rename(reader: &mut Reader<'_>, node: &Node, at: &str) -> Option<Value> {
     Some(json!({"names": names}))
 }
 
-/// JSON Schema of each step by name.
+/// Returns the JSON Schema of each step, by name.
 pub fn schema() -> Map<String, Value> {
     let of = |step: &Step| match &step.takes {
         Takes::Expressions => {

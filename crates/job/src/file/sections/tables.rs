@@ -1,4 +1,4 @@
-//! `tables`: what SQL can see. A path, the long form, or a view.
+//! Parser for the `tables` section. A table is a path, a map with a path and options, or a SQL view.
 
 use serde_json::{Value, json};
 
@@ -10,16 +10,17 @@ use crate::file::read::{Fields, Grammar, Reader, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{Entry, Node, Yaml, shorten};
 
-/// Names that the product gives to its own tables.
+/// Names that Sheaf reserves for its own tables.
 const RESERVED: &[&str] = &["prepared", "predictions", "features"];
 const LATER_FORMATS: &[&str] = &["orc", "iceberg", "hudi"];
-/// Endings of files that are not read yet.
+/// File extensions that are not supported yet.
 const LATER_ENDINGS: &[&str] = &[".orc"];
 const TYPES: &[&str] = &["int64", "float64", "utf8", "bool", "date", "timestamp", "vector"];
 const LATER_TYPES: &[&str] = &[
     "int8", "int16", "int32", "uint8", "uint16", "uint32", "uint64", "float16", "float32", "decimal", "binary", "time",
     "duration",
 ];
+/// Type names from other tools, each with the name to suggest.
 const TYPE_PEERS: &[(&str, &str)] = &[
     ("string", "utf8"),
     ("str", "utf8"),
@@ -59,7 +60,7 @@ const TABLE: Grammar = Grammar {
     ],
 };
 
-/// Reads the section; overrides replace paths.
+/// Parses the section and applies `--table` overrides.
 pub fn read(reader: &mut Reader<'_>, node: &Node) -> Vec<Table> {
     let tables = named(reader, node, "tables");
     let Yaml::Map(entries) = &node.value else { return tables };
@@ -73,7 +74,7 @@ pub fn read(reader: &mut Reader<'_>, node: &Node) -> Vec<Table> {
     tables.into_iter().filter_map(|table| overridden(reader, table)).collect()
 }
 
-/// Reads the tables of a job that has a model: overrides may name tables of the model as well.
+/// Parses the tables of a job that uses an existing model. `--table` overrides may also refer to the model's tables.
 pub fn read_beside_model(reader: &mut Reader<'_>, node: Option<&Node>) -> Vec<Table> {
     let mut tables = node.map(|node| named(reader, node, "tables")).unwrap_or_default();
     for (name, _) in &reader.overrides.tables {
@@ -84,17 +85,17 @@ pub fn read_beside_model(reader: &mut Reader<'_>, node: Option<&Node>) -> Vec<Ta
     tables.into_iter().filter_map(|table| overridden(reader, table)).collect()
 }
 
-/// The tables of a map at `path`.
+/// Parses the map of tables at `path`.
 pub fn named(reader: &mut Reader<'_>, node: &Node, path: &str) -> Vec<Table> {
     let Some(entries) = reader.entries(node, path) else { return Vec::new() };
     if entries.is_empty() {
         let place = reader.place(path, node);
-        reader.error(place, path, format!("`{path}` is empty")).help("name at least one, as in `rows: data/rows.parquet`");
+        reader.error(place, path, format!("`{path}` is empty")).help("declare at least one table, as in `rows: data/rows.parquet`");
     }
     entries.iter().filter(|e| !e.value.is_null()).filter_map(|e| table(reader, e, path)).collect()
 }
 
-/// The table with the path that the command line gives it.
+/// Applies the last `--table` override for this table, if any.
 fn overridden(reader: &mut Reader<'_>, table: Table) -> Option<Table> {
     let given = reader.overrides.tables.iter().rev().find(|(name, _)| *name == table.name).map(|(_, path)| path.clone());
     let Some(path) = given else { return Some(table) };
@@ -133,7 +134,7 @@ fn table_name(reader: &mut Reader<'_>, entry: &Entry, at: &str) -> bool {
     let good = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
     if !good {
-        reader.error(entry.place, at, format!("`{}` cannot name a table", shorten(name))).help(
+        reader.error(entry.place, at, format!("`{}` is not a valid table name", shorten(name))).help(
             "use lower-case letters, digits and underscores, not starting with a digit: SQL reads unquoted names in lower case",
         );
     }
@@ -166,7 +167,7 @@ fn long_form(reader: &mut Reader<'_>, node: &Node, at: &str, table: &mut Table) 
         Some(node) => table.path = reader.name(node, &fields.at("path"))?,
         None => {
             if !fields.refused {
-                reader.missing(&fields, "path").help("a file, a folder or a glob, relative to the job file; a view has `sql`");
+                reader.missing(&fields, "path").help("set a file, directory or glob pattern relative to the job file, or define a view with `sql`");
             }
             return None;
         }
@@ -174,12 +175,12 @@ fn long_form(reader: &mut Reader<'_>, node: &Node, at: &str, table: &mut Table) 
     Some(())
 }
 
-/// A view is SQL and nothing else.
+/// Reads a view, which cannot have file options.
 fn view(reader: &mut Reader<'_>, node: &Node, fields: &Fields<'_>, table: &mut Table) -> Option<()> {
     for key in ["path", "format", "csv", "schema"] {
         if let Some(entry) = fields.entry(key) {
-            let message = format!("`{key}` beside `sql`: a view has no files");
-            reader.error(entry.place, &fields.at(key), message).help("keep one of them: a table is files, a view is SQL");
+            let message = format!("`{key}` cannot be used with `sql`, because a view has no files");
+            reader.error(entry.place, &fields.at(key), message).help("remove one of them: a table is either files or a SQL view");
         }
     }
     table.sql = Some(reader.sql(node, &fields.at("sql"))?);
@@ -190,7 +191,7 @@ fn text(reader: &mut Reader<'_>, node: &Node, table_fields: &Fields<'_>, table: 
     let at = table_fields.at("csv");
     if let Some(format) = table.format.filter(|format| *format != Format::Csv) {
         let place = reader.place(&at, node);
-        let message = format!("`csv` options on a {} table", format.title());
+        let message = format!("`csv` options do not apply to a {} table", format.title());
         reader.error(place, &at, message).help("remove `csv`, or write `format: csv`");
         return;
     }
@@ -212,34 +213,34 @@ fn schema_types(reader: &mut Reader<'_>, node: &Node, at: &str, table: &mut Tabl
         };
         if let Some((name, ours)) = peer {
             let place = reader.place(&at, &entry.value);
-            reader.error(place, &at, format!("`{name}` is not a type here")).help(format!("write `{ours}`"));
+            reader.error(place, &at, format!("unknown type `{name}`")).help(format!("write `{ours}`"));
         } else if let Some(word) = reader.word(&entry.value, &at, TYPES, LATER_TYPES) {
             table.schema.insert(entry.key.clone(), word.to_owned());
         }
     }
 }
 
-/// What a path alone can be refused for.
+/// Validates a table's path without accessing it.
 fn check_path(reader: &mut Reader<'_>, place: Place, at: &str, table: &Table) {
     let path = &table.path;
     if path.chars().any(char::is_control) {
-        reader.error(place, at, "the path holds a control character");
+        reader.error(place, at, "the path contains a control character");
     }
     let authority = path.split_once("://").map(|(_, rest)| rest.split('/').next().unwrap_or_default());
     if authority.is_some_and(|a| a.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'))) {
         reader
-            .error(place, at, "the URL carries credentials")
-            .help("credentials belong to the operator's configuration, per URL prefix; a job never names a key");
+            .error(place, at, "the URL contains credentials")
+            .help("the operator configures credentials per URL prefix; do not put them in a job file");
     }
     let lower = path.to_ascii_lowercase();
     let ending = LATER_ENDINGS.iter().find(|e| lower.ends_with(**e));
     if let (None, Some(ending)) = (table.format, ending) {
         reader
             .not_yet(place, at, &format!("`*{ending}`"))
-            .help("write the rows out as Parquet; `format:` says it where the ending does not");
+            .help("convert the data to Parquet, or set `format:` if the file extension is misleading");
     }
     if table.format == Some(Format::Csv) && lower.ends_with(".parquet") {
-        reader.error(place, at, "a `.parquet` file with `csv` options").help("remove `csv` and `format`");
+        reader.error(place, at, "`csv` options do not apply to a `.parquet` file").help("remove `csv` and `format`");
     }
 }
 
@@ -250,7 +251,7 @@ pub fn schema() -> Value {
         "minProperties": 1,
         "propertyNames": {"pattern": "^[a-z_][a-z0-9_]*$", "not": {"enum": RESERVED}},
         "additionalProperties": {"oneOf": [
-            {"type": "string", "minLength": 1, "description": "File, folder, glob or URL"},
+            {"type": "string", "minLength": 1, "description": "File, directory, glob pattern or URL"},
             {
                 "type": "object",
                 "required": ["path"],
@@ -260,7 +261,7 @@ pub fn schema() -> Value {
                     "format": {"enum": Format::all().map(Format::name).collect::<Vec<_>>()},
                     "csv": csv::schema(),
                     "schema": {"type": "object", "additionalProperties": {"enum": TYPES}},
-                    "time": {"type": "string", "description": "The column that says when a row was known"}
+                    "time": {"type": "string", "description": "The column that holds the time at which each row became known"}
                 }
             },
             {
@@ -269,7 +270,7 @@ pub fn schema() -> Value {
                 "additionalProperties": false,
                 "properties": {
                     "sql": {"type": "string", "minLength": 1, "description": "A view: SQL over earlier tables"},
-                    "time": {"type": "string", "description": "The column that says when a row was known"}
+                    "time": {"type": "string", "description": "The column that holds the time at which each row became known"}
                 }
             }
         ]}

@@ -1,5 +1,7 @@
-//! `train`: the algorithm and its parameters. The registry of learners says what each name means and checks the values, one
-//! by one, so that each error has its place.
+//! Parser for the `train` section: the algorithm and its hyperparameters.
+//!
+//! The learner registry resolves parameter names and validates values. Each parameter is validated separately, so that
+//! every error has its own location.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +18,13 @@ use crate::file::read::{Reader, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{Entry, Node, Yaml, shorten};
 
-/// Names of the algorithms that may be trained.
+/// Returns the names of all trainable algorithms.
 fn algorithms() -> Vec<&'static str> {
     registry::learners().map(|e| e.name).collect()
 }
 
-/// Reads the section: one learner, or several that compete. Its short forms of `target` and `weight` go into the roles.
+/// Parses the section, which holds one learner or a list of candidates. The shorthand keys `target` and `weight` are
+/// stored in `roles`.
 pub fn read(reader: &mut Reader<'_>, node: &Node, roles: &mut Roles) -> Vec<Train> {
     let items = reader.items(node, "train");
     if items.is_empty() {
@@ -46,7 +49,7 @@ fn one(reader: &mut Reader<'_>, node: &Node, roles: &mut Roles) -> Option<Train>
                 if let Some((name, value)) = parameter(reader, entry, learner, &said)
                     && params.insert(name.to_owned(), value).is_some()
                 {
-                    let message = format!("`{}` and another key both say `{name}`", shorten(&entry.key));
+                    let message = format!("`{}` and another key both set `{name}`", shorten(&entry.key));
                     reader.error(entry.place, &join("train", &entry.key), message).help("keep one of them");
                 }
             }
@@ -70,24 +73,25 @@ fn algorithm(reader: &mut Reader<'_>, node: &Node) -> Option<&'static Learner> {
     let at = "train.algorithm";
     let name = reader.name(node, at)?;
     let place = reader.place(at, node);
-    let unknown = format!("`{}` is not an algorithm", shorten(&name));
+    let unknown = format!("unknown algorithm `{}`", shorten(&name));
     match registry::called(&name) {
         Called::Learner(learner) => return Some(learner),
         Called::Same(learner) => {
-            reader.note(place, at, format!("`{}` is `{}` here", shorten(&name), learner.name));
+            reader.note(place, at, format!("`{}` is treated as `{}`", shorten(&name), learner.name));
             return Some(learner);
         }
         Called::More(learner, more) => reader.error(place, at, unknown).help(format!("write `{}` {more}", learner.name)),
         Called::Later => {
             let shown = format!("`{}`", shorten(&name));
-            reader.not_yet(place, at, &shown).help(format!("there are: {}", algorithms().join(", ")));
+            reader.not_yet(place, at, &shown).help(format!("available algorithms: {}", algorithms().join(", ")));
         }
         Called::Unknown => reader.error(place, at, unknown).help(did_you_mean(&name, &algorithms())),
     }
     None
 }
 
-/// What the other parameters depend on: what is learnt. If it is wrong, that is said where it stands.
+/// Returns the `task` and `objective` parameters, which are needed to validate the others. Their own errors are
+/// reported separately.
 fn said(learner: &Learner, entries: &[Entry]) -> BTreeMap<String, Value> {
     let word = |e: &Entry| {
         let (Named::Param(param) | Named::Same(param)) = learner.named(&e.key) else { return None };
@@ -98,7 +102,8 @@ fn said(learner: &Learner, entries: &[Entry]) -> BTreeMap<String, Value> {
     entries.iter().filter_map(word).collect()
 }
 
-/// One parameter with its own name. Without a known algorithm only its shape is checked.
+/// Reads one parameter and returns its canonical name and value. If the algorithm is unknown, only the value's syntax
+/// is checked.
 fn parameter(
     reader: &mut Reader<'_>,
     entry: &Entry,
@@ -112,14 +117,14 @@ fn parameter(
     };
     let name = named(reader, entry, learner, &at)?.name;
     if let Some(place) = reader.spans.get(&at) {
-        // What is found later speaks of it by its own name.
+        // Later errors refer to the parameter by its canonical name.
         reader.spans.insert(join("train", name), place);
         reader.spans.insert(join("train.params", name), place);
     }
     let value = reader.json(&entry.value, &at)?;
     let mut alone = said.clone();
     alone.insert(name.to_owned(), value.clone());
-    // What another parameter lacks is said when all are there.
+    // Ignore errors about other parameters here. They are reported once all parameters have been read.
     let own = |error: &LearnError| !matches!(error, LearnError::Param { name: wrong, .. } if wrong != name);
     if let Some(error) = (learner.check)(&alone).err().filter(own) {
         let place = reader.place(&at, &entry.value);
@@ -129,20 +134,20 @@ fn parameter(
     Some((name, value))
 }
 
-/// The parameter that a key means.
+/// Finds the parameter that a key refers to by name or alias. Records an error if there is none.
 pub fn named(reader: &mut Reader<'_>, entry: &Entry, learner: &Learner, at: &str) -> Option<&'static Param> {
     let key = shorten(&entry.key);
     match learner.named(&entry.key) {
         Named::Param(param) => return Some(param),
         Named::Same(param) => {
-            reader.note(entry.place, at, format!("`{key}` is `{}` here", param.name));
+            reader.note(entry.place, at, format!("`{key}` is treated as `{}`", param.name));
             return Some(param);
         }
         Named::Foreign(answer) => {
             reader.error(entry.place, at, format!("`{key}` is not a parameter of `{}`", learner.name)).help(answer);
         }
         Named::Later => {
-            let hint = format!("`sheaf algorithms {}` shows what there is", learner.name);
+            let hint = format!("run `sheaf algorithms {}` to list the supported parameters", learner.name);
             reader.not_yet(entry.place, at, &format!("`{key}` of `{}`", learner.name)).help(hint);
         }
         Named::Unknown => {
@@ -155,7 +160,7 @@ pub fn named(reader: &mut Reader<'_>, entry: &Entry, learner: &Learner, at: &str
     None
 }
 
-/// What only the parameters together can be refused for.
+/// Validates the parameters in combination.
 fn together(reader: &mut Reader<'_>, node: &Node, learner: &Learner, params: &BTreeMap<String, Value>) {
     if let Err(error) = (learner.check)(params) {
         let at = match &error {
@@ -182,7 +187,7 @@ fn role(reader: &mut Reader<'_>, entry: &Entry, role: &mut Option<String>) {
     let Some(name) = reader.name(&entry.value, &at) else { return };
     if role.is_some() {
         let first = reader.spans.get(&long).unwrap_or_default();
-        let message = format!("`{at}` and `{long}` (line {}) both name the {}", first.line, entry.key);
+        let message = format!("`{at}` and `{long}` (line {}) both set the {}", first.line, entry.key);
         let place = reader.place(&at, &entry.value);
         reader.error(place, &at, message).help("keep one of them");
         return;
@@ -193,7 +198,7 @@ fn role(reader: &mut Reader<'_>, entry: &Entry, role: &mut Option<String>) {
     *role = Some(name);
 }
 
-/// JSON Schema of the section: beside each algorithm its own parameters.
+/// Returns the JSON Schema of the section, in which the allowed parameters depend on the algorithm.
 pub fn schema() -> Value {
     let of = |learner: &Learner| {
         let own = properties(learner.params);
@@ -204,11 +209,11 @@ pub fn schema() -> Value {
         })
     };
     json!({
-        // Of a list, each item is such a map.
+        // If the value is a list, each item has this same schema.
         "type": ["object", "array"],
         "items": {"$ref": "#/properties/train"},
         "required": ["algorithm"],
-        "description": "The algorithm, and beside it its own parameters",
+        "description": "The algorithm and its hyperparameters",
         "properties": {
             "algorithm": {"enum": algorithms()},
             "target": {"type": "string", "description": "Short for columns.target"},

@@ -1,4 +1,5 @@
-//! `tune`: how the best learner and settings are searched. Several learners in `train` are a search without it, too.
+//! Parser for the `tune` section: hyperparameter search and model selection. A list of learners in `train` also starts
+//! a search, even without this section.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ use crate::{Job, JobError, MOST_TRIALS, Split, Train, Tune};
 const METHODS: [(&str, Method); 4] =
     [("grid", Method::Grid), ("random", Method::Random), ("tpe", Method::Tpe), ("halving", Method::Halving)];
 
-/// Trials of a search that is no grid and does not say.
+/// Default number of trials for methods other than grid search.
 const TRIALS: usize = 30;
 
 const TUNE: Grammar = Grammar {
@@ -43,18 +44,19 @@ const TUNE: Grammar = Grammar {
     ],
 };
 
-/// `tune.folds` is `split.folds`: it is read there, whatever the kind of split.
+/// Copies `tune.folds` to `split.folds`, for which it is a shorthand, so that the split parser handles it.
 pub fn lend_folds(reader: &mut Reader<'_>, root: &mut Node) {
     let folds_of = |section: &str| root.entry(section)?.value.entry("folds").cloned();
     let Some(folds) = folds_of("tune") else { return };
     if folds_of("split").is_some() {
-        reader.error(folds.place, "tune.folds", "`tune` and `split` both say `folds`").help("keep one of them");
+        reader.error(folds.place, "tune.folds", "`folds` is set in both `tune` and `split`").help("keep one of them");
     } else if let Err((message, _)) = set::put(root, "", "split.folds", folds.value) {
         reader.error(folds.place, "tune.folds", message);
     }
 }
 
-/// Reads the section into a job whose other sections are read. What depends on these waits until they are right.
+/// Parses the section into a job whose other sections are already parsed. Validation that depends on those sections is
+/// skipped if they have errors.
 pub fn read(reader: &mut Reader<'_>, node: Option<&Node>, learners: Vec<Train>, job: &mut Job) {
     if node.is_none() && learners.len() < 2 {
         return;
@@ -67,7 +69,7 @@ pub fn read(reader: &mut Reader<'_>, node: Option<&Node>, learners: Vec<Train>, 
         return;
     };
     let Some(task) = learners.first().and_then(task_of) else {
-        return reader.error_at("tune", "`tune` without `train`").help("add `train`, or remove the section");
+        return reader.error_at("tune", "`tune` requires `train`").help("add `train`, or remove the section");
     };
     let (metric, maximize) = goal(reader, &fields, job, task).unwrap_or_default();
     let mut tune = Tune {
@@ -99,14 +101,14 @@ fn task_of(train: &Train) -> Option<Task> {
     registry::task(&train.algorithm, &train.params)
 }
 
-/// What decides, and whether more of it is better.
+/// Reads the metric to optimize, and whether higher values are better.
 pub(super) fn goal(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job, task: Task) -> Option<(String, bool)> {
     let said: Vec<_> = ["metric", "maximize", "minimize"].into_iter().filter_map(|key| Some((key, fields.get(key)?))).collect();
     let (key, name) = match said[..] {
         [] => ("metric", job.evaluate.metric_names(task).into_iter().next()?),
         [(key, node)] => (key, evaluate::named(reader, node, &fields.at(key), &job.evaluate)?),
         _ => {
-            reader.error_at(&fields.path, "one measure decides").help("keep one of `metric`, `maximize` and `minimize`");
+            reader.error_at(&fields.path, "only one metric can be optimized").help("keep one of `metric`, `maximize` and `minimize`");
             return None;
         }
     };
@@ -119,7 +121,7 @@ pub(super) fn goal(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job, task
         }
         (Err(_), "metric") => {
             let hint = format!("write `maximize: {name}` or `minimize: {name}`");
-            reader.error_at(at, format!("it is not known whether more `{name}` is better")).help(hint);
+            reader.error_at(at, format!("cannot tell whether higher or lower values of `{name}` are better")).help(hint);
         }
         _ => {}
     }
@@ -129,12 +131,13 @@ pub(super) fn goal(reader: &mut Reader<'_>, fields: &Fields<'_>, job: &Job, task
 fn budget(reader: &mut Reader<'_>, node: &Node) -> Option<u64> {
     let length = reader.json(node, "tune.budget")?.as_str().and_then(Length::read);
     if length.is_none() {
-        reader.expected(node, "tune.budget", "a stretch of time").help("write `90s`, `30min` or `2h`");
+        reader.expected(node, "tune.budget", "a duration").help("write `90s`, `30min` or `2h`");
     }
     Some(length?.seconds)
 }
 
-/// How trials are chosen, how many, and whether they are stopped: lists alone are a grid, all else is left to TPE.
+/// Reads the search method, the number of trials and the pruning flag. The default is grid search if the space is
+/// finite and `trials` is not set, and TPE otherwise.
 fn method(reader: &mut Reader<'_>, fields: &Fields<'_>, tune: &mut Tune) {
     let trials = fields.get("trials").and_then(|n| reader.integer(n, "tune.trials", 1, MOST_TRIALS as i128)).map(|n| n as usize);
     let word = fields.get("search").and_then(|n| reader.word(n, "tune.search", &METHODS.map(|(name, _)| name), &[]));
@@ -150,8 +153,8 @@ fn method(reader: &mut Reader<'_>, fields: &Fields<'_>, tune: &mut Tune) {
         (Method::Grid, None) => {
             let range = tune.space.iter().position(|axis| matches!(axis.domain, Domain::Range(_))).unwrap_or_default();
             reader
-                .error_at(&format!("tune.space[{range}]"), "a grid cannot try all of a range")
-                .help("add `steps: 10` to it, or write `search: tpe`");
+                .error_at(&format!("tune.space[{range}]"), "grid search cannot enumerate a range")
+                .help("add `steps: 10` to the range, or write `search: tpe`");
         }
         (Method::Grid, Some(size)) if size > most => {
             reader
@@ -159,8 +162,8 @@ fn method(reader: &mut Reader<'_>, fields: &Fields<'_>, tune: &mut Tune) {
                 .help("list fewer values, or write `search: tpe`");
         }
         (Method::Halving, _) if !tune.learners.iter().all(has_rounds) => {
-            let hint = "write `search: random`: it stops bad trials after their first folds";
-            reader.error_at("tune.search", "halving begins with few trees or epochs, and a learner here has neither").help(hint);
+            let hint = "write `search: random`, which prunes poor trials after their first folds";
+            reader.error_at("tune.search", "successive halving varies the number of trees or epochs, but one of the learners has neither").help(hint);
         }
         _ => {}
     }
@@ -173,20 +176,21 @@ fn whole(reader: &mut Reader<'_>, job: &Job, tune: &Tune) {
             .help("write `space: {train.l2: {log: [1e-6, 1]}}`, or list learners in `train`");
     }
     if job.folds().is_none() && !job.split.as_ref().is_some_and(Split::has_validation) {
-        let message = "candidates are compared by rows that neither train nor test, and there are none";
+        let message = "comparing candidates requires validation rows or cross-validation folds, but the job has neither";
         reader.error_at("tune", message).help("add `folds: 5` or `validation: 0.2` to `split`");
     }
 }
 
-/// Every learner, and every listed value and end of a range, must be one that can be trained beside some values of the others.
+/// Checks that all learners have the same task, and that each listed value and range bound is valid in combination with
+/// at least some values of the other settings.
 fn values(reader: &mut Reader<'_>, job: &Job, tune: &Tune, task: Task) {
     let unlike = |train: &Train| match task_of(train) {
         _ if train.params.contains_key("warm_start") => {
-            Err(JobError::at("train.warm_start", "a search trains every model from its start").hint("leave it out"))
+            Err(JobError::at("train.warm_start", "`warm_start` cannot be used in a search, which trains every model from scratch").hint("remove it"))
         }
         Some(own) if own != task => {
-            let message = format!("`{}` learns {} here, and the first learner {}", train.algorithm, own.name(), task.name());
-            Err(JobError::at("train", message).hint("give all the same `task` or `objective`"))
+            let message = format!("`{}` has the task {}, but the first learner has the task {}", train.algorithm, own.name(), task.name());
+            Err(JobError::at("train", message).hint("give all learners the same `task` or `objective`"))
         }
         _ => Ok(()),
     };
@@ -211,7 +215,7 @@ fn values(reader: &mut Reader<'_>, job: &Job, tune: &Tune, task: Task) {
 
 /// JSON Schema of the section.
 pub fn schema() -> Value {
-    let measure = json!({"type": "string", "description": "A metric, or a measure of one's own in evaluate.metrics"});
+    let measure = json!({"type": "string", "description": "A built-in metric, or a custom metric defined in evaluate.metrics"});
     json!({
         "type": "object",
         "additionalProperties": false,
@@ -223,9 +227,9 @@ pub fn schema() -> Value {
             "maximize": measure,
             "minimize": measure,
             "space": space::schema(),
-            "prune": {"type": "boolean", "description": "Stops trials that are worse than the median after a fold"},
-            "refit": {"type": "boolean", "default": true, "description": "The winner trains on the validation rows as well"},
-            "budget": {"type": "string", "description": "Time after which no trial begins: 90s, 30min, 2h"},
+            "prune": {"type": "boolean", "description": "Stop trials that are worse than the median after a fold"},
+            "refit": {"type": "boolean", "default": true, "description": "Retrain the best candidate on the training and validation rows"},
+            "budget": {"type": "string", "description": "Time budget after which no new trial starts: 90s, 30min, 2h"},
             "seed": {"type": "integer", "minimum": 0}
         }
     })

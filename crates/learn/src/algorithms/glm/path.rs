@@ -1,8 +1,13 @@
-//! `penalties`: linear models that differ in `l1` and `l2` alone, in the same passes. Loss, gradient and Hessian of the rows know
-//! nothing of penalties, so what is computed for one model serves all. The least penalised one goes first; each other one begins at the
-//! best point on its way, and asks rows only where Taylor's expansion around a known point is not good enough. For the squared loss it
-//! always is. Many rows of numeric columns are asked to seven digits ([`rough`]), as long as the Hessians are well conditioned,
-//! and only some of them while the leader is far from where anybody ends ([`Sight`]).
+//! Regularization path: trains linear models that differ only in `l1` and `l2` in shared passes over the data. The
+//! program is registered as `penalties`.
+//!
+//! The loss, gradient and Hessian of the rows do not depend on the penalties, so an evaluation for one model serves all
+//! of them. The least regularized model, the leader, is fitted first. Every other model is warm-started from its best
+//! point on the leader's path, and reads the rows only where a Taylor expansion around an evaluated point is not
+//! accurate enough. For the squared loss the expansion is exact.
+//!
+//! Large numeric datasets are evaluated with the f32 logistic kernel (about seven digits), as long as the Hessians are
+//! well conditioned. They are also subsampled while the leader is far from the optimum ([`SamplingPhase`]).
 
 use std::collections::BTreeMap;
 
@@ -23,42 +28,46 @@ use crate::registry;
 use crate::shard::{EncodedShard, Schema, Segment};
 use crate::task::Task;
 
-/// Name in the registry.
+/// The program's name in the registry.
 pub const NAME: &str = "penalties";
-/// The parameters in which models of one pass may differ.
+/// The parameters in which the models of one path may differ.
 const PENALTIES: [&str; 2] = ["l1", "l2"];
-/// Error of a gradient that is taken from the expansion, at most; it is of the order of the distance squared, in standardised slots.
+/// The maximum error of a gradient taken from the Taylor expansion. The error is of the order of the squared distance,
+/// in standardized features.
 const ERROR: f64 = 1e-6;
-/// Distance up to which a Hessian serves the leader at other points: a step gains two digits by it.
+/// The distance within which the leader reuses a Hessian. A step with such a Hessian still gains two digits.
 const SAME_BEND: f64 = 2e-2;
-/// Steps in a row that ask for the gradient alone, at most: together they cost about one Hessian.
+/// The maximum number of consecutive gradient-only steps. Together they cost about as much as one Hessian.
 const BY_SECANTS: u32 = 8;
-/// Slots up to which every model keeps a Hessian.
+/// The maximum number of coefficients for which every model keeps a Hessian.
 const MOST_SLOTS: usize = 512;
-/// Slots of all models of a pass that take their own steps, at most.
+/// The maximum total number of coefficients of the models that share a pass.
 const SLOTS_TOGETHER: usize = 1 << 20;
-/// Rows for each slot from which on roundings of f32 cancel, and a part of the rows shows the Hessian.
+/// The number of rows per coefficient from which f32 rounding errors average out and a sample of the rows estimates the
+/// Hessian well.
 const MANY_ROWS: u64 = 2_000;
-/// Least relative pivot of a Hessian for which seven digits are enough.
+/// The smallest relative pivot of a Hessian for which f32 precision is sufficient.
 const WELL_CONDITIONED: f64 = 1e-3;
-/// Error of a rough loss, relative, at most.
+/// The maximum relative error of a loss computed in f32.
 const ROUGH_LOSS: f64 = 1e-7;
-/// Rows of the rarer class for each slot from which on a part of the rows has an optimum near that of all.
+/// The number of minority-class rows per coefficient from which the optimum of a sample is close to that of all rows.
 const MANY_EVENTS: f64 = 250.0;
-/// A step of the leader after which it looks closer, and the passes after which it does in any case.
+/// The leader moves to the next sampling phase after a step of at most this length, or after `MAX_PASSES_PER_PHASE`
+/// passes.
 const SHORT_STEP: f64 = 0.1;
 const MOST_GLANCES: u32 = 6;
 
 type Parameters = BTreeMap<String, Value>;
 
-/// What the parameters of learners have in common that train in one pass; `None` for those that train alone.
+/// Returns the parameters that models must share to be trained in the same passes, or `None` if the learner does not
+/// support this.
 pub fn family(algorithm: &str, params: &Parameters) -> Option<Parameters> {
     let others = params.iter().filter(|(name, _)| !PENALTIES.contains(&name.as_str()));
     let is_linear = [linear_regression::ENTRY.name, logistic_regression::ENTRY.name].contains(&algorithm);
     is_linear.then(|| others.map(|(name, value)| (name.clone(), value.clone())).collect())
 }
 
-/// How many models over a schema one pass may train: each has its own sums.
+/// Returns the maximum number of models that can share a pass. It is limited because each model has its own sums.
 pub fn most_together(schema: &Schema) -> usize {
     (SLOTS_TOGETHER / ((schema.width() + 1) * schema.classes.len().max(1))).max(1)
 }
@@ -70,16 +79,17 @@ struct Params {
     each: Vec<Parameters>,
 }
 
-/// `penalties` with its parameters checked: `algorithm`, and the parameters of `each` model, which are of one [`family`]. The result is a
-/// list of what the learner gives. Those that take no steps of Newton's share the passes and nothing else.
+/// Builds the `penalties` program. Its parameters are `algorithm` and `each`, the parameters of every model, which must
+/// have the same [`shared_parameters`]. The result is a list of the learner's results. Models that do not use Newton's
+/// method share only the scans.
 ///
 /// # Errors
-/// Parameters are wrong, or of several families.
+/// Returns an error if the parameters are invalid or differ in more than the penalties.
 pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
     let Params { algorithm, each } = crate::statistics::params(spec)?;
     let first = each.first().and_then(|params| family(&algorithm, params));
     if first.is_none() || each.iter().any(|params| family(&algorithm, params) != first) {
-        return Err(LearnError::param(NAME, "the models must be linear, and differ in their penalties alone"));
+        return Err(LearnError::param(NAME, "the models must be linear and differ only in their penalties"));
     }
     let of = |params: &Parameters| match registry::task(&algorithm, params) {
         Some(Task::Regression) => linear_regression::from_params(params, spec, level).ok(),
@@ -87,7 +97,7 @@ pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, Learn
         _ => None,
     };
     let is_narrow = spec.schema.width() <= MOST_SLOTS && !spec.schema.is_sparse();
-    // A fit that is cut short depends on where it began.
+    // The result of a fit that stops early depends on its starting point, so it cannot be warm-started.
     let arrives = ["max_iterations", "tolerance"].iter().all(|name| !each[0].contains_key(*name));
     let by_newton = |params| of(params).filter(|glm| is_narrow && arrives && glm.solver == Solver::Newton);
     let Some(models) = each.iter().map(by_newton).collect::<Option<Vec<Glm>>>() else {
@@ -101,18 +111,18 @@ pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, Learn
 
 struct Path {
     models: Vec<Glm>,
-    /// The least penalised one.
+    /// The index of the least regularized model.
     leader: usize,
 }
 
-/// What the rows said of a point, without penalties.
+/// The unpenalized loss, gradient and Hessian at a point.
 #[derive(Clone, Serialize, Deserialize)]
 struct Known {
     at: Vec<f64>,
     loss: f64,
     gradient: Vec<f64>,
     hessian: Symmetric,
-    /// Relative error of the Hessian, as the last step has shown it.
+    /// The relative error of the Hessian, as estimated from the last step.
     stale: f64,
     /// Steps since the Hessian was computed.
     age: u32,
@@ -128,15 +138,16 @@ impl Known {
         point.iter().zip(&self.at).map(|(to, from)| to - from).collect()
     }
 
-    /// The loss at a next point by the trapezoid of both gradients, where a rough one cannot tell the difference: its last digits
-    /// would hide what a small step gains.
+    /// Estimates the loss at a new point from both gradients with the trapezoidal rule, and uses that estimate if it is
+    /// within the f32 error of `loss`. Otherwise rounding noise would hide the improvement of a small step.
     fn smoothed(&self, at: &[f64], loss: f64, gradient: &[f64]) -> f64 {
         let step = self.step_to(at);
         let smooth = self.loss + 0.5 * (dot(&self.gradient, &step) + dot(gradient, &step));
         if (smooth - loss).abs() <= ROUGH_LOSS * loss { smooth } else { loss }
     }
 
-    /// A next point, with this Hessian corrected by how the gradient has changed: BFGS (Nocedal and Wright 2006, formula 6.19).
+    /// Returns the evaluation at a new point, with a BFGS update of this Hessian (Nocedal and Wright 2006, formula
+    /// 6.19).
     fn moved(&self, at: Vec<f64>, loss: f64, gradient: Vec<f64>) -> Self {
         let (step, mut hessian) = (self.step_to(&at), self.hessian.clone());
         let foreseen = hessian.times(&step);
@@ -154,32 +165,33 @@ impl Known {
 
 #[derive(Default, Serialize, Deserialize)]
 struct State {
-    /// One for each model, after the survey.
+    /// The training state of each model. It is empty until the statistics pass is done.
     fits: Vec<Fit>,
-    /// Of each its last point; while it waits for the leader, its best one.
+    /// The last evaluation of each model, or its best one while it waits for the leader.
     known: Vec<Option<Known>>,
-    /// Norm of the gradient where the leader began.
+    /// The gradient norm at the leader's starting point.
     reference: Option<f64>,
-    /// While rows are asked roughly: the survey, to begin anew with if that is not good enough.
+    /// The dataset statistics, present while the rows are evaluated in f32. They allow a restart in f64 if that
+    /// precision is insufficient.
     rough: Option<Partial>,
     sight: Sight,
-    /// Passes with this sight.
+    /// The number of passes in the current sampling phase.
     glances: u32,
 }
 
-/// How closely the leader looks at rough rows.
+/// The fraction of the rows that the leader reads in f32 mode.
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 enum Sight {
-    /// It goes to the optimum of a part of them, of which nobody else hears.
+    /// The leader approaches the optimum of a sample of the rows. The other models do not use these evaluations.
     Far,
-    /// The Hessian is that of a part.
+    /// The gradient uses all rows, and the Hessian uses a sample.
     Near,
     #[default]
     Whole,
 }
 
 impl Sight {
-    /// One row in how many is read, and one in how many of these makes the Hessian.
+    /// Returns the stride for sampling the rows, and the stride for sampling those again for the Hessian.
     fn parts(self) -> [usize; 2] {
         match self {
             Sight::Far => [8, 2],
@@ -189,22 +201,22 @@ impl Sight {
     }
 }
 
-/// What a step asks.
+/// The input of one step: the evaluations that the active models need.
 #[derive(Serialize, Deserialize)]
 struct Question {
     each: Vec<Message>,
-    /// Where seven digits are enough: the scales of the slots, and which rows.
+    /// The feature scales and the sampling phase, if f32 precision is sufficient.
     rough: Option<(Vec<f64>, Sight)>,
 }
 
 impl Path {
-    /// The models that ask the rows in this step.
+    /// Returns the models that need an evaluation in this step.
     fn asking(&self, state: &State) -> Vec<usize> {
         let goes_on = |at: &usize| state.fits[*at].status == Status::Continue;
         if goes_on(&self.leader) { vec![self.leader] } else { (0..state.fits.len()).filter(goes_on).collect() }
     }
 
-    /// All models are fitted in the leader's coordinates; Newton's steps are the same in any.
+    /// Initializes all models in the leader's coordinates. Newton's method is invariant to the choice of coordinates.
     fn begin(&self, state: &mut State, survey: Option<Partial>) -> Result<(), LearnError> {
         let leader = &self.models[self.leader];
         let mut fit = leader.start()?;
@@ -218,7 +230,7 @@ impl Path {
         Ok(())
     }
 
-    /// What single fits would hear of a shard, to seven digits.
+    /// Computes each model's partial for a shard in f32, in the format of a single fit.
     fn roughly(&self, each: &[Message], scale: &[f64], sight: Sight, shard: &EncodedShard) -> Result<Vec<Partial>, LearnError> {
         let (leader, mut asked, mut any) = (&self.models[self.leader], Vec::new(), None);
         let [every, for_hessian] = sight.parts();
@@ -230,7 +242,7 @@ impl Path {
             any = Some(point);
         }
         let point = any.filter(|point| [point.shift.len(), scale.len()] == [leader.schema.width(); 2]);
-        let point = point.ok_or_else(|| LearnError::Data("a step is of another schema than the fit".into()))?;
+        let point = point.ok_or_else(|| LearnError::Data("the step input does not match the training schema".into()))?;
         let (design, rows) = leader.rows(shard, shard.range(Segment::Train), point.class_weight)?;
         let sums = rough::logistic(leader.level, &design, Affine { shift: &point.shift, scale }, rows, every, &asked);
         let partial = |crate::kernels::SecondOrder { loss, gradient, hessian }| {
@@ -243,7 +255,8 @@ impl Path {
         Ok(sums.into_iter().map(partial).collect())
     }
 
-    /// The survey of a shard at a third of the cost, where nothing needs the classes apart.
+    /// Computes a shard's statistics pooled over both classes, at a third of the cost. Returns `None` if per-class
+    /// statistics are needed.
     fn pooled(&self, shard: &EncodedShard) -> Option<Partial> {
         let leader = &self.models[self.leader];
         let (design, rows) = leader.rows(shard, shard.range(Segment::Train), None).ok()?;
@@ -251,7 +264,8 @@ impl Path {
         is_enough.then(|| survey::pooled(leader.level, &design, rows)).flatten().map(Partial::Survey)
     }
 
-    /// Whether rough answers are worth a try. Weights must lie well within what an f32 holds.
+    /// Returns whether f32 evaluation is worth trying. The scales and the total weight must be well within the range of
+    /// f32.
     fn may_be_rough(&self, state: &State, survey: &Partial) -> bool {
         let (Partial::Survey(survey), Some(scaling)) = (survey, &state.fits[self.leader].scaling) else { return false };
         let Glm { loss, schema, .. } = &self.models[self.leader];
@@ -261,7 +275,8 @@ impl Path {
             && scaling.factor.iter().chain(&[scaling.weight]).all(|size| (1e-12..1e18).contains(size))
     }
 
-    /// What the leader begins with. A part of the rows may have too few of a rare class.
+    /// Returns the leader's first sampling phase. It skips subsampling if a sample would contain too few rows of the
+    /// minority class.
     fn first_sight(&self, state: &State) -> Sight {
         let Some(Partial::Survey(survey)) = &state.rough else { return Sight::Whole };
         let whole = survey.classes[0].weight + survey.classes[1].weight;
@@ -270,7 +285,8 @@ impl Path {
         if has_many { Sight::Far } else { Sight::Near }
     }
 
-    /// Takes the next sight when the leader's step from a point is short. What it knows of a part of the rows does not hold for all.
+    /// Moves to the next sampling phase once the leader's step is short. Evaluations on a sample are discarded, because
+    /// they do not hold for all rows.
     fn look_closer(&self, state: &mut State, known: &Known, reference: f64) -> Result<(), LearnError> {
         let fit = &mut state.fits[self.leader];
         let (has_arrived, (scaling, optimizer)) = (fit.status != Status::Continue, begun(fit)?);
@@ -288,7 +304,7 @@ impl Path {
         Ok(())
     }
 
-    /// What the rows answered to a model.
+    /// Converts the total of a step into the evaluation of model `at`.
     fn answer(&self, state: &mut State, at: usize, total: Option<Partial>) -> Result<Known, LearnError> {
         let (model, is_partial) = (&self.models[at], state.sight != Sight::Whole);
         let (scaling, optimizer) = begun(&mut state.fits[at])?;
@@ -304,11 +320,12 @@ impl Path {
                 Ok(last.moved(point, loss / scaling.weight, model.slope(scaling, residual, &sums)))
             }
             (Some(Partial::Fault(fault)), _) => Err(LearnError::Data(fault)),
-            _ => Err(LearnError::Data("a partial is of another step than the fit".into())),
+            _ => Err(LearnError::Data("partial result does not match the current step".into())),
         }
     }
 
-    /// Tells a model of the point that it asked for, and takes its steps as long as the expansion around that answers them.
+    /// Passes an evaluation to a model's optimizer, then keeps stepping for as long as the Taylor expansion around it
+    /// is accurate enough.
     fn go_on(&self, state: &mut State, at: usize, known: Known) -> Result<(), LearnError> {
         let (model, fit) = (&self.models[at], &mut state.fits[at]);
         model.tell_means(fit, known.loss, known.gradient.clone(), known.hessian.clone())?;
@@ -328,7 +345,8 @@ impl Path {
         Ok(())
     }
 
-    /// Those that wait take a point of the leader if it is better for them, and set out when it has arrived.
+    /// Offers a point of the leader to the waiting models, which keep it if it improves their own objective. Starts
+    /// them once the leader has finished.
     fn follow(&self, state: &mut State, known: &Known, reference: f64) -> Result<(), LearnError> {
         let has_arrived = state.fits[self.leader].status != Status::Continue;
         for (at, model) in self.models.iter().enumerate().filter(|(at, _)| *at != self.leader) {
@@ -349,7 +367,7 @@ impl Path {
     }
 }
 
-/// A model's steps from a point on.
+/// Creates a Newton optimizer for a model, starting at `start`.
 fn newton(model: &Glm, scaling: &Scaling, start: &[f64]) -> Newton {
     Newton::new(start.to_vec(), model.l1_penalties(scaling), model.l2_penalties(scaling), model.loss == Loss::Squared, model.stop)
 }
@@ -372,7 +390,7 @@ impl Algorithm for Path {
         }
         let of = |at: usize| {
             let last = state.known[at].as_ref().zip(state.fits[at].optimizer.as_ref());
-            // The leader's Hessians serve many.
+            // The leader refreshes its Hessian more often, because the other models start from it.
             let reach = if at == self.leader { SAME_BEND } else { f64::INFINITY };
             let serves = last.is_some_and(|(last, next)| last.age < BY_SECANTS && norm(&last.step_to(next.ask())) <= reach);
             match self.models[at].message(&state.fits[at]) {
@@ -416,6 +434,7 @@ impl Algorithm for Path {
         for at in self.asking(state) {
             let mut known = self.answer(state, at, totals.next().flatten())?;
             if state.rough.is_some() {
+                // Restart in f64 if the problem is too ill-conditioned for f32.
                 if !known.is_well_conditioned() {
                     let survey = std::mem::take(state).rough;
                     return self.begin(state, survey).map(|()| Progress::Continue);

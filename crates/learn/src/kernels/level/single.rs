@@ -1,30 +1,33 @@
-//! Registers of f32 with a fused product and sum, for [`crate::kernels::gemm`]. A fused product is rounded once and so has one
-//! value everywhere, in hardware and out of it: whoever has no instruction for it is slow, and right.
+//! SIMD vectors of `f32` with fused multiply-add (FMA), for [`crate::kernels::gemm`].
+//!
+//! An FMA is rounded once, so hardware and software implementations give the same result. A CPU without the instruction
+//! is slower but still correct.
 
-/// Numbers that a register holds side by side.
+/// A SIMD register of `f32` values.
 pub trait Single: Copy {
-    /// How many.
+    /// The number of elements in a register.
     const WIDTH: usize;
-    /// Rows of a tile of two registers a row whose sums all stay in registers; at most 12.
+    /// The number of rows in a GEMM tile, at most 12. Each row takes two accumulators, and all of them must fit in
+    /// registers.
     const ROWS: usize;
 
-    /// The same number everywhere.
+    /// Broadcasts `x` to all elements.
     fn splat(x: f32) -> Self;
-    /// The numbers from an address on.
+    /// Loads a vector from an unaligned address.
     ///
     /// # Safety
-    /// [`Single::WIDTH`] numbers stand there.
+    /// `from` must be valid for reading [`F32Vector::WIDTH`] elements.
     unsafe fn load(from: *const f32) -> Self;
-    /// Writes them there.
+    /// Stores the vector at an unaligned address.
     ///
     /// # Safety
-    /// There is room for [`Single::WIDTH`] numbers.
+    /// `to` must be valid for writing [`F32Vector::WIDTH`] elements.
     unsafe fn store(self, to: *mut f32);
-    /// self · other + sum, rounded once.
+    /// Returns `self * other + sum`, rounded once.
     fn fused(self, other: Self, sum: Self) -> Self;
 }
 
-/// Four numbers without an instruction set of their own.
+/// A portable vector of four `f32` values that needs no particular instruction set.
 #[derive(Clone, Copy)]
 pub struct Plain([f32; 4]);
 
@@ -39,18 +42,18 @@ impl Single for Plain {
 
     #[inline(always)]
     unsafe fn load(from: *const f32) -> Self {
-        // SAFETY: the caller's.
+        // SAFETY: guaranteed by the caller.
         unsafe { Self(std::ptr::read_unaligned(from.cast())) }
     }
 
     #[inline(always)]
     unsafe fn store(self, to: *mut f32) {
-        // SAFETY: the caller's.
+        // SAFETY: guaranteed by the caller.
         unsafe { std::ptr::write_unaligned(to.cast(), self.0) }
     }
 
     #[inline(always)]
-    #[expect(clippy::disallowed_methods, reason = "the one fused product there is")]
+    #[expect(clippy::disallowed_methods, reason = "GEMM is the only kernel that uses fused multiply-add")]
     fn fused(self, other: Self, sum: Self) -> Self {
         Self(std::array::from_fn(|i| self.0[i].mul_add(other.0[i], sum.0[i])))
     }
@@ -71,8 +74,8 @@ mod x86 {
             #[derive(Clone, Copy)]
             pub struct $name($register);
 
-            // SAFETY, of every block below: the type is named by `Level::run` alone, behind the detection of its
-            // instructions; addresses are the caller's.
+            // SAFETY: for all blocks below, only `SimdLevel::run` instantiates kernels with this type, and only after
+            // detecting its instructions. The caller guarantees that the pointers are valid.
             impl Single for $name {
                 const WIDTH: usize = $width;
                 const ROWS: usize = $rows;
@@ -101,12 +104,12 @@ mod x86 {
     }
 
     single! {
-        /// 256 bits: of 16 registers 12 hold sums.
+        /// A 256-bit vector. A tile uses 12 of the 16 registers as accumulators.
         Single256, __m256, 8, 6, _mm256_set1_ps, _mm256_loadu_ps, _mm256_storeu_ps, _mm256_fmadd_ps
     }
 
     single! {
-        /// 512 bits: of 32 registers 24 hold sums.
+        /// A 512-bit vector. A tile uses 24 of the 32 registers as accumulators.
         Single512, __m512, 16, 12, _mm512_set1_ps, _mm512_loadu_ps, _mm512_storeu_ps, _mm512_fmadd_ps
     }
 }

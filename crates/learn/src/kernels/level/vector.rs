@@ -1,39 +1,42 @@
-//! Registers of f64, a type per instruction set: the few operations that hand-blocked loops need. Every
-//! operation is one rounding per element, so that the width of a register never changes bits.
+//! SIMD vectors of `f64`, with one type per instruction set, and software prefetching.
 //!
-//! The types are private to [`super::Level`]: a kernel gets one as a type parameter, and only where its
-//! instructions were detected. That is what makes their methods safe to call.
+//! The types provide the few operations that explicitly vectorized loops need. Every operation rounds once per element,
+//! so the register width never changes the result.
+//!
+//! The types are private to [`super::SimdLevel`]. A kernel receives one as a type parameter only after its instructions
+//! were detected, which makes their methods safe to call.
 
 use crate::kernels::LANES;
 
-/// Some elements of a block of [`LANES`]: part `p` holds elements `p * WIDTH..(p + 1) * WIDTH`.
+/// A SIMD register that holds one part of a block of [`LANES`] values. Part `p` holds elements `p * WIDTH..(p + 1) *
+/// WIDTH`.
 pub trait Vector: Copy {
-    /// Elements in a register; divides [`LANES`].
+    /// The number of elements in a register. It divides [`LANES`].
     const WIDTH: usize;
-    /// The level's register of f32.
+    /// The `f32` vector type of the same instruction set.
     type Single: super::Single;
-    /// Registers of a block.
+    /// The number of registers per block.
     const PARTS: usize = LANES / Self::WIDTH;
 
-    /// The same number everywhere.
+    /// Broadcasts `x` to all elements.
     fn splat(x: f64) -> Self;
-    /// A part of a block.
+    /// Loads one part of a block.
     fn load(block: &[f64; LANES], part: usize) -> Self;
-    /// A part of a block of f32, widened.
+    /// Loads one part of an `f32` block and widens it to `f64`.
     fn load_f32(block: &[f32; LANES], part: usize) -> Self;
-    /// Writes a part of a block.
+    /// Stores the vector in one part of a block.
     fn store(self, block: &mut [f64; LANES], part: usize);
-    /// Sum.
+    /// Adds elementwise.
     fn plus(self, other: Self) -> Self;
-    /// Difference.
+    /// Subtracts elementwise.
     fn minus(self, other: Self) -> Self;
-    /// Product.
+    /// Multiplies elementwise.
     fn times(self, other: Self) -> Self;
-    /// `yes` where `a < b`, else (also where either is NaN) `no`.
+    /// Selects `yes` where `a < b`, and `no` elsewhere, including where either is NaN.
     fn if_less(a: Self, b: Self, yes: Self, no: Self) -> Self;
 }
 
-/// Asks for a line of memory before it is needed: a hint, harmless for any address, without effect on bits.
+/// Prefetches a cache line into the L1 cache. This is only a hint and is safe for any address.
 #[inline(always)]
 pub(crate) fn prefetch<T>(address: *const T) {
     #[cfg(target_arch = "x86_64")]
@@ -45,7 +48,8 @@ pub(crate) fn prefetch<T>(address: *const T) {
     let _ = address;
 }
 
-/// [`prefetch`] into the second cache, which has more requests under way: for dozens of columns at once.
+/// Prefetches a cache line into the L2 cache, which supports more outstanding requests than L1. Use it when streaming
+/// dozens of columns at once.
 #[inline(always)]
 pub(crate) fn prefetch_far<T>(address: *const T) {
     #[cfg(target_arch = "x86_64")]
@@ -57,12 +61,12 @@ pub(crate) fn prefetch_far<T>(address: *const T) {
     let _ = address;
 }
 
-/// Asks for all lines of what is about to be read in no order: memory gives them much sooner in theirs.
+/// Prefetches a whole slice that is about to be accessed randomly. Sequential fetches are much faster than random ones.
 pub(crate) fn warm<T>(values: &[T]) {
     values.chunks((64 / size_of::<T>()).max(1)).for_each(|line| prefetch(line.as_ptr()));
 }
 
-/// Two elements without any instruction set: what machines other than x86-64 use.
+/// A portable vector of two `f64` values, used on architectures other than x86-64.
 #[cfg(any(not(target_arch = "x86_64"), test))]
 #[derive(Clone, Copy)]
 pub(super) struct Portable([f64; 2]);
@@ -124,7 +128,8 @@ mod x86 {
     use super::super::single::{Plain, Single256, Single512};
     use super::{LANES, Vector};
 
-    /// One type a register: the operations differ in their names only, but for a widening load and a choice.
+    /// Defines a vector type for one instruction set. Except for the widening load and the blend, the implementations
+    /// differ only in the names of the intrinsics.
     macro_rules! vector {
         (
             $(#[$doc:meta])* $name:ident, $single:ty, $register:ty, $width:literal, $splat:ident, $load:ident, $store:ident,
@@ -134,8 +139,8 @@ mod x86 {
             #[derive(Clone, Copy)]
             pub(in crate::kernels::level) struct $name($register);
 
-            // SAFETY, of every block below: the type is named by `Level::run` alone, behind the detection
-            // of its instructions; loads and stores stay in a block, as the assertions say.
+            // SAFETY: for all blocks below, only `SimdLevel::run` instantiates kernels with this type, and only after
+            // detecting its instructions. The assertions keep loads and stores within the block.
             impl Vector for $name {
                 type Single = $single;
                 const WIDTH: usize = $width;
@@ -147,13 +152,13 @@ mod x86 {
 
                 #[inline(always)]
                 fn load(block: &[f64; LANES], part: usize) -> Self {
-                    assert!(part < Self::PARTS, "a part of a block");
+                    assert!(part < Self::PARTS, "part index out of range");
                     unsafe { Self($load(block.as_ptr().add(part * $width))) }
                 }
 
                 #[inline(always)]
                 fn load_f32(block: &[f32; LANES], part: usize) -> Self {
-                    assert!(part < Self::PARTS, "a part of a block");
+                    assert!(part < Self::PARTS, "part index out of range");
                     unsafe {
                         let $at = block.as_ptr().add(part * $width);
                         Self($widen)
@@ -162,7 +167,7 @@ mod x86 {
 
                 #[inline(always)]
                 fn store(self, block: &mut [f64; LANES], part: usize) {
-                    assert!(part < Self::PARTS, "a part of a block");
+                    assert!(part < Self::PARTS, "part index out of range");
                     unsafe { $store(block.as_mut_ptr().add(part * $width), self.0) }
                 }
 
@@ -220,7 +225,7 @@ mod tests {
     use super::*;
     use crate::kernels::level::{Kernel, Level};
 
-    /// Every operation on a block, the results one after the other.
+    /// A kernel that applies every vector operation to a block and concatenates the results.
     struct All<'a>(&'a [f64; LANES], &'a [f64; LANES], &'a [f32; LANES]);
 
     impl Kernel for All<'_> {

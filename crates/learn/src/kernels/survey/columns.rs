@@ -1,8 +1,9 @@
-//! Numeric columns in two sweeps: sums and extremes first, deviations from the means then. Both take all
-//! classes at once, and all columns of a chunk of rows before the next one, so that its weights stay in the
-//! cache.
+//! Two-pass mean and variance of numeric columns.
+//!
+//! The first pass computes sums, minima and maxima, and the second computes deviations from the means. Both handle all
+//! classes at once. They finish all columns of a chunk before moving to the next, so that its weights stay in cache.
 
-#![expect(clippy::needless_range_loop, reason = "one index, in several arrays and in the register's part of a block")]
+#![expect(clippy::needless_range_loop, reason = "one index addresses several arrays and selects the register within a block")]
 
 use std::ops::Range;
 
@@ -12,44 +13,44 @@ use crate::kernels::level::Vector;
 use crate::kernels::sweep::ask_ahead;
 use crate::kernels::{CHUNK, LANES, Number, Term, lane_sum};
 
-/// The rows beside the columns, `C` classes of them.
+/// Computes column statistics, given the row weights of `C` classes.
 pub(super) struct Columns<'a, const C: usize> {
-    /// Weights of the rows of each class, 0 for the others.
+    /// For each class, the weights of its rows, with 0 for all other rows.
     pub weights: [&'a [f64]; C],
-    /// Their sums.
+    /// The total weight of each class.
     pub totals: [f64; C],
     /// Weights of all rows.
     pub weight: &'a [f64],
-    /// Are there rows whose weight is not positive? Their values count for no extreme.
+    /// Whether any row has a weight that is not positive. Such rows are excluded from minima and maxima.
     pub allowed: bool,
 }
 
-/// What is known of a numeric column.
+/// The statistics of one numeric column.
 pub(super) struct Column<const C: usize> {
-    /// Its slot.
+    /// The column's index among the non-sparse features.
     pub slot: usize,
-    /// Its place among the terms.
+    /// The column's position in the design matrix.
     pub term: usize,
-    /// Its smallest value.
+    /// The minimum.
     pub low: f64,
-    /// Its largest value.
+    /// The maximum.
     pub high: f64,
-    /// Values that are no numbers.
+    /// The number of NaN or infinite values.
     pub bad_values: u64,
-    /// Mean and squared deviations of each class.
+    /// The mean and sum of squared deviations for each class.
     pub moments: [(f64, f64); C],
 }
 
-/// Sums of the first sweep.
+/// The accumulators of the first pass.
 struct First<const C: usize> {
-    /// What values are measured from, so that a constant is met exactly.
+    /// Subtracted from each value before summing, so that the mean of a constant column is exact.
     pivot: f64,
     sums: [[f64; LANES]; C],
     low: [f64; LANES],
     high: [f64; LANES],
 }
 
-/// Sums of the second sweep.
+/// The accumulators of the second pass.
 struct Second<const C: usize> {
     means: [f64; C],
     left: [[f64; LANES]; C],
@@ -57,7 +58,7 @@ struct Second<const C: usize> {
 }
 
 impl<const C: usize> Columns<'_, C> {
-    /// Looks at numeric columns, each with its slot and its place among the terms.
+    /// Computes the statistics of numeric columns, given as (feature index, column position, column).
     #[inline(always)]
     pub(super) fn columns<V: Vector>(&self, columns: &[(usize, usize, Term<'_>)]) -> Vec<Column<C>> {
         let mut firsts = Vec::with_capacity(columns.len());
@@ -115,15 +116,15 @@ impl<const C: usize> Columns<'_, C> {
         for c in 0..C {
             finite &= lane_sum(&first.sums[c]).is_finite();
             let total = self.totals[c];
-            // A class without weight has no mean.
+            // A class with zero weight has no mean.
             if total != 0.0 {
                 let left = lane_sum(&second.left[c]);
-                // The second term is what the rounding of the mean left.
+                // The second term corrects for the rounding error in the mean.
                 let deviation = not_below_zero(lane_sum(&second.squares[c]) - left * (left / total));
                 moments[c] = (second.means[c], deviation);
             }
         }
-        // A value that is no number, also times 0, leaves no sum that is one.
+        // A NaN or infinity makes the sum non-finite even with weight 0, so counting is only needed in that case.
         let bad_values = match column {
             Term::F32(x) if !finite => count(x, |x| !x.is_finite()),
             Term::F64(x) if !finite => count(x, |x| !x.is_finite()),
@@ -134,7 +135,8 @@ impl<const C: usize> Columns<'_, C> {
         Column { slot: *slot, term: *term, low, high, bad_values, moments }
     }
 
-    /// Looks at entries (row, slot, value) of `slots`; gives the number of bad values.
+    /// Computes the moments and ranges of the features `slots` from (row, feature, value) entries. Returns the number
+    /// of non-finite values.
     #[inline(always)]
     pub(super) fn sparse(
         &self,
@@ -151,7 +153,8 @@ impl<const C: usize> Columns<'_, C> {
         sparse_range(entries, self.weight, &mut low[slots.clone()], &mut high[slots])
     }
 
-    /// Adds up the entries of a sparse column, whose slots begin at `first`; gives the number of bad values.
+    /// Sums the entries of a sparse column whose first feature has index `first`. Returns the number of non-finite
+    /// values.
     #[inline(always)]
     pub(super) fn thin(&self, offsets: &[u32], entries: &[impl Entry], first: usize, out: &mut [SparseSums]) -> u64 {
         let (mut bad, apart) = (0, out.len() > 1);
@@ -173,7 +176,7 @@ impl<const C: usize> Columns<'_, C> {
         bad
     }
 
-    /// Takes in rows of a column; only the last rows fill no block.
+    /// Runs the first pass over `rows` of a column. Only the last chunk may end in an incomplete block.
     #[inline(always)]
     fn first<V: Vector, T: Number>(&self, x: &[T], rows: Range<usize>, out: &mut First<C>) {
         if self.allowed {
@@ -214,6 +217,7 @@ impl<const C: usize> Columns<'_, C> {
                 for c in 0..C {
                     sums[c] = sums[c].plus(V::load(&weights[c][b], part).times(shifted));
                 }
+                // Replace the values of masked rows with NaN, which fails both comparisons below.
                 let value = if ALLOWED { V::if_less(zero, V::load(&weight[b], part), value, none) } else { value };
                 low = V::if_less(value, low, value, low);
                 high = V::if_less(high, value, value, high);
@@ -226,7 +230,7 @@ impl<const C: usize> Columns<'_, C> {
         }
     }
 
-    /// Takes in rows of a column; only the last rows fill no block.
+    /// Runs the second pass over `rows` of a column. Only the last chunk may end in an incomplete block.
     #[inline(always)]
     fn second<V: Vector, T: Number>(&self, x: &[T], rows: Range<usize>, out: &mut Second<C>) {
         let blocks = x[rows.clone()].as_chunks::<LANES>().0;

@@ -1,19 +1,22 @@
-//! A survey in one sweep, for fits that weigh neither rows nor classes and whose models are only compared. The moments of both classes
-//! together are right; each class gets its share of them.
+//! Single-pass statistics pooled over both classes.
+//!
+//! This is for fits that use neither sample nor class weights and whose models are only compared. Each class gets the
+//! overall mean and a proportional share of the squared deviations, so only the combined moments are correct.
 
-#![expect(clippy::needless_range_loop, reason = "one index, in several arrays and in the register's part of a block")]
+#![expect(clippy::needless_range_loop, reason = "one index addresses several arrays and selects the register within a block")]
 
 use super::{Survey, larger, not_below_zero, smaller, survey};
 use crate::kernels::level::{Kernel, Level, Vector, prefetch_far};
 use crate::kernels::{Design, LANES, MOST_PARTS, Number, Rows, Term, lane_sum};
 
-/// Rows between those that are summed and those that the memory is asked for.
+/// The prefetch distance, in rows.
 const AHEAD: usize = 512;
 
-/// The survey of two classes; none unless there are rows, none has a weight, and all columns are finite numbers.
+/// Computes pooled statistics for two classes. Returns `None` unless there are rows, they are unweighted, and all
+/// columns are numeric and finite.
 ///
 /// # Panics
-/// If the lengths of rows and design differ.
+/// Panics if the lengths of `rows` and `design` differ.
 pub fn pooled(level: Level, design: &Design<'_>, rows: Rows<'_>) -> Option<Survey> {
     let column = |(_, term): &(usize, Term<'_>)| match *term {
         Term::F32(x) if rows.weight.is_none() => level.run(Sweep(x)),
@@ -39,8 +42,10 @@ struct Seen {
     high: f64,
 }
 
-/// Sums of differences from the first value. That is at most √rows deviations from the mean, so of the variance's sixteen digits no more
-/// are lost than the number of rows has.
+/// Computes the variance from sums of differences to the first value.
+///
+/// That value is at most √rows standard deviations from the mean, so cancellation costs at most log10(rows) of the 16
+/// significant digits.
 struct Sweep<'a, T>(&'a [T]);
 
 impl<T: Number> Kernel for Sweep<'_, T> {

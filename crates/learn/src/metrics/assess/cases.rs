@@ -1,4 +1,6 @@
-//! The rows of each case of an assessment, made of a shard: scored, chosen, drawn or shuffled. It measures nothing.
+//! Assessment cases: builds the rows of each case from a shard by scoring, slicing, resampling or shuffling.
+//!
+//! The metrics of these rows are computed in `waves`.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +16,10 @@ use crate::philox::Stream;
 use crate::query::runs;
 use crate::shard::{Column, EncodedShard, Schema};
 
-/// Most slices of one column or crossing.
+/// The maximum number of slices of one column or combination of columns.
 pub const MOST_SLICES: usize = 2_000;
 
-/// 2³² times the probability that a Poisson variable of mean 1 is at most 0, 1, 2 ….
+/// The cumulative distribution function of Poisson(1) at 0, 1, 2 and so on, scaled by 2³².
 const POISSON: [u32; 12] = {
     let (mut out, mut term, mut sum, mut k) = ([0; 12], 1.0 / std::f64::consts::E, 0.0, 0);
     while k < out.len() {
@@ -29,7 +31,7 @@ const POISSON: [u32; 12] = {
     out
 };
 
-/// One measurement.
+/// One evaluation within an assessment.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum Case {
     Model(usize),
@@ -39,32 +41,33 @@ pub(super) enum Case {
 }
 
 impl Case {
+    /// Returns the index of the model that this case evaluates.
     pub fn model(&self) -> usize {
         if let Case::Model(model) = self { *model } else { 0 }
     }
 }
 
-/// Makes the rows of cases.
+/// Builds the rows of each case.
 pub(super) struct Cases {
-    /// What is asked, without its models and donors.
+    /// The assessment parameters, without the models and donor rows.
     pub asked: Assessment,
-    /// Names of all columns.
+    /// The names of all columns.
     pub names: Vec<String>,
-    /// The threshold of each model.
+    /// The decision threshold of each model.
     pub cuts: Vec<f64>,
-    /// Columns of scored rows.
+    /// The number of score columns.
     pub outputs: usize,
-    /// None where rows are measured by their features.
+    /// Empty if the metrics are computed directly from the feature columns (clustering or precomputed scores).
     models: Vec<Box<dyn Score>>,
     features: Schema,
     donors: EncodedShard,
 }
 
-/// What cases of a shard share, made when the first needs it.
+/// Data that the cases of one shard share, computed on first use.
 #[derive(Default)]
 pub(super) struct Common {
     scored: Option<EncodedShard>,
-    /// Rows by rising score, so that no replicate has to sort them again.
+    /// The row indices in ascending order of score, so that replicates need not sort them again.
     order: Option<Vec<usize>>,
     slices: BTreeMap<usize, BTreeMap<Values, Vec<usize>>>,
 }
@@ -81,7 +84,7 @@ impl Cases {
         let mut columns = asked.slices.iter().flatten().chain(asked.measures.terms.iter().flatten()).chain(&asked.lots);
         let draws = asked.replicates > 0 || asked.repeats > 0;
         if columns.any(|at| *at >= all.features.len()) || asked.features > all.features.len() || (draws && asked.lots.is_none()) {
-            return Err(LearnError::param(NAME, "it needs a column that the rows do not have"));
+            return Err(LearnError::param(NAME, "a required column is missing from the rows"));
         }
         let scoring = if asked.task == Task::Cluster { &[][..] } else { &asked.models };
         Ok(Self {
@@ -95,7 +98,7 @@ impl Cases {
         })
     }
 
-    /// Whether a shard has the columns that were promised.
+    /// Returns true if the shard has the expected columns.
     pub fn fits(&self, shard: &EncodedShard) -> bool {
         let roles = [&shard.target, &shard.weight, &shard.offset].into_iter().flatten();
         shard.columns.len() == self.names.len()
@@ -103,7 +106,7 @@ impl Cases {
             && Design::new(&self.features, &self.features_of(shard), 0..shard.rows).is_ok()
     }
 
-    /// The cases that are no slices.
+    /// Returns all cases except the slices, which depend on the data.
     pub fn whole(&self) -> impl Iterator<Item = Case> {
         let repeats = if self.donors.rows > 0 { self.asked.repeats } else { 0 };
         let shuffled =
@@ -111,7 +114,7 @@ impl Cases {
         (0..self.cuts.len()).map(Case::Model).chain((0..self.asked.replicates).map(Case::Replicate)).chain(shuffled)
     }
 
-    /// The rows of each slice of a slicing.
+    /// Returns the row indices of each slice of a slicing.
     pub fn slices(&self, slicing: usize, rows: &EncodedShard) -> BTreeMap<Values, Vec<usize>> {
         let text = |column: usize, row: usize| match &rows.columns[column] {
             Column::Bytes { codes, values } => values.get(codes[row] as usize).map(|value| &**value),
@@ -125,7 +128,8 @@ impl Cases {
         found.into_iter().map(|(values, rows)| (values.into_iter().map(owned).collect(), rows)).collect()
     }
 
-    /// The scored rows of a case among those of the segment, and the totals of their terms.
+    /// Returns the scored rows of a case and the totals of the custom metric terms. `rows` holds the shard's rows of
+    /// the evaluated split.
     pub fn make(&self, case: &Case, rows: &EncodedShard, common: &mut Common) -> (EncodedShard, Vec<Option<Total>>) {
         let scored = match case {
             Case::Model(model @ 1..) => self.scored(*model, self.features_of(rows)),
@@ -152,7 +156,7 @@ impl Cases {
         rows.with_columns(rows.columns[..self.asked.features].to_vec())
     }
 
-    /// Scores in the place of features.
+    /// Replaces the feature columns with the scores of a model.
     fn scored(&self, model: usize, features: EncodedShard) -> EncodedShard {
         let Some(model) = self.models.get(model) else { return features };
         let scores = model.predict(&features, 0..features.rows);
@@ -165,7 +169,7 @@ impl Cases {
         u128::from(self.asked.lots.and_then(|lots| rows.columns[lots].number(row)).unwrap_or_default() as u64)
     }
 
-    /// The features with one of them from other rows.
+    /// Returns the feature columns, with the values of `feature` replaced by those of random donor rows.
     fn shuffled(&self, rows: &EncodedShard, feature: usize, repeat: u32) -> EncodedShard {
         let stream = Stream::new(self.asked.seed, "shuffle", feature as u64, u64::from(repeat));
         let donor = |row: usize| (stream.bits(self.lot(rows, row)) % self.donors.rows as u64) as usize;
@@ -174,7 +178,8 @@ impl Cases {
         features
     }
 
-    /// The rows of a replicate. Queries are drawn whole, and each copy is a query of its own.
+    /// Returns the row indices of a bootstrap replicate. For ranking, entire query groups are sampled, and the second
+    /// result gives each copy its own query id.
     fn drawn(&self, rows: &EncodedShard, replicate: u32, order: &[usize]) -> (Vec<usize>, Option<Vec<u32>>) {
         let stream = Stream::new(self.asked.seed, "bootstrap", u64::from(replicate), 0);
         let times = |row: usize| {
@@ -189,6 +194,7 @@ impl Cases {
         (chosen, Some(numbers))
     }
 
+    /// Sums each custom metric term over the `chosen` rows, using the column that matches each row's predicted class.
     fn totals(
         &self,
         case: &Case,

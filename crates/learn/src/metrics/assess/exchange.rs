@@ -1,4 +1,4 @@
-//! Reduce-scatter for the exact ranks of all cases of a wave, in the same steps.
+//! Reduce-scatter for rank-based metrics: computes the exact ranks of all cases of a wave in the same steps.
 
 use super::waves::{Partial, Waves};
 use crate::algorithm::{LearnError, Progress};

@@ -1,6 +1,9 @@
-//! `assess`: the metrics of one segment many times over: of several models, of each slice, of replicates of a bootstrap, with one
-//! feature after the other shuffled. Each of these *cases* is other rows for the measurement that `metrics` does, so every metric has all
-//! of them. Cases go in waves, so that what a step collects stays bounded.
+//! Model assessment: model comparison, sliced metrics, bootstrap replicates and permutation importance.
+//!
+//! The `assess` program computes the metrics of one data split many times: for each model, each slice, each bootstrap
+//! replicate and each shuffled feature. Each such *case* supplies different rows to the evaluation in `metrics`, so
+//! every metric supports every kind of case. Cases run in batches called *waves*, which bounds the data that one step
+//! collects.
 
 mod cases;
 mod exchange;
@@ -26,43 +29,44 @@ use crate::model::{Model, Task};
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{Schema, Segment};
 
-/// Name in the registry.
+/// The name of this program in the program registry.
 pub const NAME: &str = "assess";
 
-/// What is asked. Slices, replicates and shuffles are those of the first model.
+/// The parameters of the `assess` program. Slices, replicates and shuffles apply to the first model only.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Assessment {
-    /// What the models predict.
+    /// The task of the models.
     pub task: Task,
-    /// Models over the same features; none: the features are scores already.
+    /// The models, which share the same features. If empty, the feature columns already contain scores.
     pub models: Vec<Model>,
-    /// The threshold of scores that no model gives.
+    /// The decision threshold to use if `models` is empty.
     pub cut: f64,
-    /// How many of the first columns are features.
+    /// The number of leading columns that are features.
     pub features: usize,
-    /// The rows.
+    /// The data split to evaluate.
     pub segment: Segment,
-    /// Names of metrics.
+    /// The names of the built-in metrics to compute.
     pub metrics: Vec<String>,
-    /// Measures of one's own.
+    /// The custom metrics to compute.
     pub measures: Measures,
-    /// Columns of texts that slice rows, one or several crossed.
+    /// The slicings. Each lists the indices of one or more string columns whose value combinations define the slices.
     pub slices: Vec<Vec<usize>>,
-    /// The column of whole numbers by which rows draw; those with the same lot are drawn together.
+    /// The index of the integer column of sampling keys. Rows with the same key are sampled together.
     pub lots: Option<usize>,
-    /// Of all draws.
+    /// The seed for bootstrap sampling and shuffling.
     pub seed: u64,
-    /// Replicates of the bootstrap.
+    /// The number of bootstrap replicates.
     pub replicates: u32,
-    /// How often each feature is shuffled.
+    /// The number of times that each feature is shuffled.
     pub repeats: u32,
-    /// Rows of the whole segment that shuffled values are taken from: those of one shard may be alike.
+    /// A sample of the entire split that supplies the shuffled values. Shuffling within a shard would not suffice,
+    /// because its rows may be similar.
     pub donors: Sample,
 }
 
 impl Assessment {
-    /// The metrics of models over so many features, and nothing else.
+    /// Creates an assessment that only computes the metrics of `models`, with no slices, replicates or shuffles.
     pub fn of(task: Task, models: Vec<Model>, features: usize, segment: Segment, metrics: Vec<String>) -> Self {
         let (cut, measures, donors) = (crate::decision::EVEN, Measures::default(), Sample::default());
         Self {
@@ -83,51 +87,52 @@ impl Assessment {
     }
 }
 
-/// Metrics of some rows.
+/// The metric values of one case.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Measured {
-    /// How many they are.
+    /// The number of rows.
     pub rows: u64,
-    /// By name; none where one is not defined.
+    /// The values by metric name. `None` if a metric is undefined.
     pub metrics: BTreeMap<String, Option<f64>>,
-    /// Why not.
+    /// The reason why each undefined metric is undefined.
     pub undefined: BTreeMap<String, String>,
 }
 
 impl Measured {
-    /// The value of a metric, if it has one.
+    /// Returns the value of a metric, or `None` if it is undefined or was not computed.
     pub fn value(&self, metric: &str) -> Option<f64> {
         self.metrics.get(metric).copied().flatten()
     }
 }
 
-/// What the rows of a slice have in its columns; `None` is null.
+/// The values that identify a slice, one per slice column. `None` is null.
 pub type Values = Vec<Option<String>>;
 
-/// The result of `assess`.
+/// The result of the `assess` program.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Assessed {
-    /// Each model over all rows.
+    /// The metrics of each model over all rows.
     pub models: Vec<Measured>,
-    /// Of each slicing its slices, in the order of their texts.
+    /// For each slicing, the metrics of its slices, sorted by slice values.
     pub slices: Vec<Vec<(Values, Measured)>>,
-    /// Each replicate: every row as often as a Poisson variable of mean 1 says (Hanley and MacGibbon 2006).
+    /// The metrics of each Poisson bootstrap replicate, in which every row is repeated a Poisson(1) number of times
+    /// (Hanley and MacGibbon 2006).
     pub replicates: Vec<Measured>,
-    /// Of each feature its repeats.
+    /// For each feature, the metrics of each shuffle.
     pub shuffled: Vec<Vec<Measured>>,
 }
 
 impl Assessed {
-    /// A metric of every replicate.
+    /// Returns the value of `metric` in every replicate.
     pub fn replicates_of(&self, metric: &str) -> Vec<Option<f64>> {
         self.replicates.iter().map(|replicate| replicate.value(metric)).collect()
     }
 }
 
-/// `assess` with its parameters, an [`Assessment`], checked.
+/// Validates the parameters (an [`AssessmentSpec`]) and builds the `assess` program.
 ///
 /// # Errors
-/// They do not fit the schema or each other.
+/// Returns an error if the parameters are inconsistent with each other or with the schema.
 pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
     let asked: Assessment = crate::statistics::params(spec)?;
     let features = spec.schema.features.iter().take(asked.features).cloned().collect();
@@ -135,7 +140,7 @@ pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, Learn
     asked.models.iter().try_for_each(|model| model.check(&schema))?;
     let task = asked.task;
     if asked.models.iter().any(|model| model.task() != task) || (asked.models.is_empty() && task == Task::Cluster) {
-        return Err(LearnError::param(NAME, format!("it needs models of the task {}", task.name())));
+        return Err(LearnError::param(NAME, format!("expected models for the task {}", task.name())));
     }
     let metrics = asked.metrics.iter().map(|name| Metric::parse(task, name)).collect::<Result<Vec<_>, _>>()?;
     let cases = Cases::new(&asked, &spec.schema, &schema, level)?;

@@ -1,4 +1,7 @@
-//! The steps of an assessment: a count of rows and slices, then the measurements of some cases side by side, wave after wave.
+//! Batched execution of assessment cases.
+//!
+//! The first step counts the rows and finds the slices. The cases then run in *waves*: batches that are evaluated
+//! together in the same steps, sized to fit in the workers' memory.
 
 use std::any::Any;
 
@@ -14,25 +17,26 @@ use crate::program::reduce_scatter::{ErasedReduceScatter, ShuffleCapacity};
 use crate::shard::EncodedShard;
 use crate::statistics::{Runs, merge_runs};
 
-/// Cases of a wave at most, however few rows they have.
+/// The maximum number of cases in a wave, regardless of their size.
 const AT_ONCE: usize = 256;
 
-/// Measurements of `A`, one for each model, over cases.
+/// Runs the evaluation algorithm `A` over all cases, one wave at a time.
 pub(super) struct Waves<A> {
+    /// One evaluator per model.
     pub each: Vec<A>,
     pub cases: Cases,
-    /// Whether a measurement is one step, and its partial a few sums.
+    /// True if an evaluation takes a single step and its partial is just a few sums.
     pub is_brief: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct State<S> {
-    /// Cases to come with their rows, the next one last.
+    /// The pending cases with their row counts, in reverse order of execution.
     waiting: Vec<(Case, u64)>,
-    /// None before the rows are counted.
+    /// The cases of the current wave. Empty until the rows have been counted.
     pub wave: Vec<RunningCase<S>>,
     found: Assessed,
-    /// The workers of the next step.
+    /// The shuffle capacity of the workers in the next step.
     #[serde(skip)]
     pub capacity: ShuffleCapacity,
 }
@@ -41,19 +45,20 @@ pub(super) struct State<S> {
 #[derive(Serialize, Deserialize)]
 pub(super) struct RunningCase<S> {
     case: Case,
-    /// The scores that workers keep for it.
+    /// The number of scores that workers retain for this case.
     scores: u64,
-    /// The totals of its terms, or `None` before its first step.
+    /// The totals of the custom metric terms, or `None` before the case's first step.
     terms: Option<Vec<Total>>,
     pub state: S,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Partial<P> {
-    /// Rows, and those of each slice.
+    /// The total row count, and the row count of each slice.
     Count(u64, Vec<Runs<Values, u64>>),
-    /// Of each case what its measurement asks, and its terms.
+    /// For each case, the evaluator's partial and the totals of the custom metric terms.
     Wave(Vec<(Option<P>, Vec<Option<Total>>)>),
+    /// A shard did not have the expected columns.
     Unfit,
 }
 
@@ -78,7 +83,7 @@ impl<P: Merge> Merge for Partial<P> {
     }
 }
 
-/// A case in one shard.
+/// The rows and evaluator state of one case in one shard.
 struct Made<L> {
     case: Case,
     rows: EncodedShard,
@@ -86,6 +91,7 @@ struct Made<L> {
     local: L,
 }
 
+/// The state that a worker retains for one shard between steps.
 #[derive(Default)]
 pub(super) struct Local<L> {
     common: Common,
@@ -100,7 +106,7 @@ impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Waves<A> {
                 let names: Vec<&str> = self.cases.asked.slices[slicing].iter().map(|at| self.cases.names[*at].as_str()).collect();
                 let names = names.join(",");
                 return Err(LearnError::Data(format!(
-                    "`{names}` has more than {MOST_SLICES} slices: make fewer groups of it in `prepare`"
+                    "`{names}` has more than {MOST_SLICES} slices: group its values into fewer categories in `prepare`"
                 )));
             }
             state.waiting.extend(slices.into_iter().map(|(values, rows)| (Case::Slice(slicing, values), rows)));
@@ -109,13 +115,15 @@ impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Waves<A> {
         Ok(())
     }
 
-    /// Whether a case is scored and measured at one go, and nothing of it kept: such cases share a wave, so that a shard comes from
-    /// memory once for all models. The scores of the first serve other cases, too.
+    /// Returns true if a case is scored and evaluated in one step without retaining anything.
+    ///
+    /// Such cases share a wave, so that a shard is read from memory once for all models. The first model is excluded,
+    /// because other cases reuse its scores.
     fn is_passing(&self, case: &Case) -> bool {
         self.is_brief && case.model() > 0
     }
 
-    /// The rows of a case, ready for its step.
+    /// Builds the rows of a case and prepares its evaluator state for the step.
     fn made(&self, (case, message): &(Case, A::Message), segment: &EncodedShard, common: &mut Common) -> Made<A::Local> {
         let ((rows, totals), mut local) = (self.cases.make(case, segment, common), A::Local::default());
         self.each[case.model()].advance(message, &[], &rows, &mut local);
@@ -177,7 +185,7 @@ impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Waves<A> {
         self.next_wave(state)
     }
 
-    /// Notes what a case came to.
+    /// Records the metrics of a finished case, including its custom metrics.
     fn keep(&self, found: &mut Assessed, case: Case, mut output: MetricsOutput, totals: &[Total]) {
         let segment = self.cases.asked.segment.name();
         let mut measured = Measured {
@@ -201,7 +209,7 @@ impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Waves<A> {
 
 impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Algorithm for Waves<A> {
     type State = State<A::State>;
-    /// No case: rows are counted.
+    /// The active cases with their step inputs. An empty list requests the row counts.
     type Message = Vec<(Case, A::Message)>;
     type Chapter = ();
     type Local = Local<A::Local>;
@@ -278,7 +286,7 @@ impl<A: Algorithm<Chapter = (), Output = MetricsOutput>> Algorithm for Waves<A> 
         match total {
             None => Ok(Progress::Done),
             Some(Partial::Unfit) => {
-                Err(LearnError::Data("rows cannot be measured: their columns are not those of the model".into()))
+                Err(LearnError::Data("cannot evaluate the rows: their columns do not match the model".into()))
             }
             Some(Partial::Count(rows, slicings)) => {
                 self.plan_cases(state, rows, slicings)?;

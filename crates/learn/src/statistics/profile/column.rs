@@ -1,4 +1,4 @@
-//! One column of a shard's training rows: its distinct values, and those of the drawn rows.
+//! Per-column profile state: the distinct values of a column's training rows, and the values of the sampled rows.
 
 use std::ops::Range;
 
@@ -18,20 +18,21 @@ use crate::statistics::order::value;
 use crate::statistics::vocabulary::VocabularyValue;
 use crate::statistics::{merge_runs, runs_of_sorted};
 
-/// Longest text that is kept whole, in bytes, and how much is kept of a longer one.
+/// The maximum length in bytes of a string that is stored in full.
 const LONGEST: usize = 64;
+/// The number of leading bytes that are retained of a longer string.
 const BEGINNING: usize = 44;
 
-/// What a shard's rows say of one column.
+/// The partial profile of one column.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Part {
-    /// A column of numbers. How many are missing or infinite is told by its moments.
+    /// A numeric column. Its missing and infinite counts come from its moments.
     Numbers { zeros: u64, values: Values<u64> },
-    /// A column of text.
+    /// A string column.
     Texts { rows: u64, nulls: u64, values: Values<Vec<u8>> },
 }
 
-/// Values of all rows as far as they are few, and of the drawn rows.
+/// The distinct values of all rows, and the value counts of the sampled rows.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Values<V> {
     distinct: Distinct<V>,
@@ -57,13 +58,13 @@ impl Merge for Part {
                 *nulls += missing;
                 values.merge(right);
             }
-            // A column is of one kind in every shard.
+            // Unreachable in practice: a column has the same type in every shard.
             _ => {}
         }
     }
 }
 
-/// Counts the values that are 0.
+/// A SIMD kernel that counts zeros.
 struct Zeros<'a, T>(&'a [T]);
 
 impl<T: Number> Kernel for Zeros<'_, T> {
@@ -76,7 +77,8 @@ impl<T: Number> Kernel for Zeros<'_, T> {
 }
 
 impl Part {
-    /// Of some rows of a column, and among them the drawn ones; `None` for columns that are neither numbers nor text.
+    /// Summarizes the given rows of a column, of which `sampled` lists the sampled ones. Returns `None` if the column
+    /// is neither numeric nor a string column.
     pub(super) fn of(column: &Column, rows: Range<usize>, drawn: &[usize]) -> Option<Self> {
         match column {
             Column::F32(values) => Some(Self::numbers(values, rows, drawn)),
@@ -96,7 +98,7 @@ impl Part {
     fn texts(codes: &[u32], texts: &[Box<[u8]>], rows: Range<usize>, drawn: &[usize]) -> Self {
         let all = counted(codes[rows.clone()].iter(), texts);
         let nulls = rows.len() as u64 - all.iter().map(|(_, count)| count).sum::<u64>();
-        // Many texts are neither copied nor sorted.
+        // With many distinct strings, build the sketch from their hashes without copying or sorting them.
         let bits = all.iter().map(|&(text, _)| if is_long(text) { shortened(text).bits() } else { xxh3_64(text) });
         let distinct = Distinct::of_many(bits).unwrap_or_else(|| Distinct::of_runs(sorted(&all)));
         let drawn = sorted(&counted(drawn.iter().map(|row| &codes[*row]), texts));
@@ -104,7 +106,7 @@ impl Part {
     }
 }
 
-/// Texts with how often their codes stand there; nulls are passed over.
+/// Returns each string that occurs, with its count. Nulls are skipped.
 fn counted<'a>(codes: impl Iterator<Item = &'a u32>, texts: &'a [Box<[u8]>]) -> Vec<(&'a [u8], u64)> {
     let mut counts = vec![0_u64; texts.len()];
     for code in codes {
@@ -115,30 +117,31 @@ fn counted<'a>(codes: impl Iterator<Item = &'a u32>, texts: &'a [Box<[u8]>]) -> 
     texts.iter().map(|text| &text[..]).zip(counts).filter(|(_, count)| *count > 0).collect()
 }
 
-/// Counted texts as they are kept.
+/// Abbreviates and sorts counted strings, which is the form in which they are stored.
 fn sorted(counted: &[(&[u8], u64)]) -> Runs<Vec<u8>, u64> {
     let mut seen: Vec<(Vec<u8>, u64)> = counted.iter().map(|&(text, count)| (shortened(text), count)).collect();
     seen.sort_unstable();
     runs_of_sorted(seen)
 }
 
-/// Whether [`shortened`] changes a text.
+/// Returns true if [`abbreviate`] would change the string.
 pub fn is_long(text: &[u8]) -> bool {
     text.len() > LONGEST
 }
 
-/// A text as it is kept: of one that is long the beginning, a mark, and digits that tell it from others with the same
-/// beginning.
+/// Returns a string as it is stored in a profile. A long string becomes its prefix, an ellipsis, and a hash that
+/// distinguishes it from other strings with that prefix.
 pub fn shortened(text: &[u8]) -> Vec<u8> {
     if !is_long(text) {
         return text.to_vec();
     }
-    // No letter is cut into pieces.
+    // Cut at a UTF-8 character boundary.
     let end = (0..=BEGINNING).rev().find(|end| text[*end] & 0xc0 != 0x80).unwrap_or(BEGINNING);
     [&text[..end], "…".as_bytes(), format!("{:016x}", xxh3_64(text)).as_bytes()].concat()
 }
 
-/// The total of all shards as people get it, with at most `most` frequent values, and a spread of so many edges.
+/// Builds the final profile of a column from its merged partial, with at most `max_top` frequent values and a histogram
+/// with `edges` edges.
 pub(super) fn described(name: &str, part: Part, moments: Option<&Moments>, most: usize, edges: Option<u64>) -> ColumnProfile {
     match part {
         Part::Texts { rows, nulls, values } => {
@@ -164,7 +167,7 @@ pub(super) fn described(name: &str, part: Part, moments: Option<&Moments>, most:
     }
 }
 
-/// The values that tell of a column.
+/// The value counts that a profile is computed from: those of all rows or those of the sample.
 struct Known<V> {
     runs: Runs<V, u64>,
     distinct: u64,
@@ -172,7 +175,8 @@ struct Known<V> {
 }
 
 impl<V: Valued> Known<V> {
-    /// All values where they are few or all of the `rows` were drawn, else those that were.
+    /// Uses the counts of all rows if there are few distinct values, and otherwise those of the sample. A sample that
+    /// contains all `rows` is exact too.
     fn of(values: Values<V>, rows: u64) -> Self {
         match values.distinct {
             Distinct::Few(runs) => Self { distinct: runs.len() as u64, runs, exact: true },
@@ -205,7 +209,7 @@ mod tests {
     #[test]
     fn long_texts_are_cut_between_letters_and_stay_apart() {
         let long = |end: &str| format!("{}{end}", "ü".repeat(40));
-        let short = |text: &str| String::from_utf8(shortened(text.as_bytes())).expect("whole letters");
+        let short = |text: &str| String::from_utf8(shortened(text.as_bytes())).expect("valid UTF-8");
         assert_eq!(short("Zürich"), "Zürich");
         let (a, b) = (short(&long("a")), short(&long("b")));
         assert!(a.starts_with(&"ü".repeat(22)) && a.len() <= LONGEST && a != b, "{a} {b}");
@@ -217,7 +221,7 @@ mod tests {
         for different in [3_usize, 256, 257, 1_000] {
             let text = |i: usize| format!("{}{i}", "x".repeat(i % 90)).into_bytes().into_boxed_slice();
             let texts: Vec<Box<[u8]>> = (0..1_000_usize).map(|i| text(i % different)).collect();
-            let Part::Texts { values, .. } = Part::texts(&codes, &texts, 0..1_000, &[]) else { panic!("they are texts") };
+            let Part::Texts { values, .. } = Part::texts(&codes, &texts, 0..1_000, &[]) else { panic!("expected a string column") };
             assert_eq!(values.distinct, Distinct::of_runs(sorted(&counted(codes.iter(), &texts))));
         }
     }

@@ -1,5 +1,4 @@
-//! Distinct values of a column: each with its rows while they are few, else a sketch of a kilobyte that merges by
-//! maximum and tells about how many there are.
+//! Distinct value counting: exact counts for low-cardinality columns, and a 1 KiB HyperLogLog sketch for all others.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -13,16 +12,16 @@ use crate::math::ln;
 use crate::statistics::merge_runs;
 use crate::statistics::order::key;
 
-/// Registers of a sketch: a power of two.
+/// The number of HyperLogLog registers, a power of two.
 const REGISTERS: usize = 1 << 10;
-/// The lowest bits of a hash, which give the rank; the others choose the register.
+/// The number of low hash bits that determine the rank. The remaining bits select the register.
 const RANK_BITS: u32 = u64::BITS - REGISTERS.trailing_zeros();
-/// Places for the few values of a shard: a power of two, most of them free.
+/// The size of the hash table for a shard's distinct values. It is a power of two, and most slots stay empty.
 const PLACES: usize = 4 * FEW;
 
-/// What values are counted by: order-preserving keys of numbers, or bytes of texts.
+/// A value that can be counted: the sort key of a number, or the bytes of a string.
 pub(super) trait Valued: Ord {
-    /// Evenly spread bits.
+    /// Returns a uniformly distributed 64-bit hash.
     fn bits(&self) -> u64;
 }
 
@@ -43,16 +42,18 @@ impl Valued for Vec<u8> {
     }
 }
 
-/// Distinct values.
+/// The distinct values of a column, either exact or approximated.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum Distinct<V> {
-    /// All of them with their rows.
+    /// Every distinct value with its row count.
     Few(Runs<V, u64>),
-    /// Too many to keep.
+    /// A sketch, because there are too many values to store.
     Many(Sketch),
 }
 
-/// Source: Flajolet, Fusy, Gandouet, Meunier (2007), "HyperLogLog: the analysis of a near-optimal cardinality
+/// A HyperLogLog cardinality sketch.
+///
+/// Source: Flajolet, Fusy, Gandouet and Meunier (2007), "HyperLogLog: the analysis of a near-optimal cardinality
 /// estimation algorithm".
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Sketch(Vec<u8>);
@@ -73,20 +74,22 @@ impl Sketch {
         }
     }
 
-    /// About how many distinct values were seen.
+    /// Returns the estimated number of distinct values.
     pub(super) fn estimate(&self) -> u64 {
         let size = REGISTERS as f64;
-        // Of whole numbers, and so exact.
+        // The sum uses integers, so it is exact.
         let sum = self.0.iter().map(|rank| u128::from(1u64 << (63 - rank))).sum::<u128>() as f64 / (1u64 << 63) as f64;
         let raw = 0.7213 / (1.0 + 1.079 / size) * size * size / sum;
         let free = self.0.iter().filter(|rank| **rank == 0).count();
+        // Use linear counting for small cardinalities.
         let estimate = if raw <= 2.5 * size && free > 0 { size * ln(size / free as f64) } else { raw };
         estimate.round() as u64
     }
 }
 
 impl<V: Valued> Distinct<V> {
-    /// The sketch of values with these bits, where the first of them show that they are many.
+    /// Builds a sketch from the hashes of the values if the first hashes already show that there are too many distinct
+    /// values. Otherwise returns `None`.
     pub(super) fn of_many(bits: impl Iterator<Item = u64> + Clone) -> Option<Self> {
         let mut first: Vec<u64> = bits.clone().take(2 * FEW).collect();
         first.sort_unstable();
@@ -98,7 +101,7 @@ impl<V: Valued> Distinct<V> {
         })
     }
 
-    /// From runs of all values.
+    /// Builds the distinct values from the counts of all values.
     pub(super) fn of_runs(runs: Runs<V, u64>) -> Self {
         if runs.len() <= FEW { Self::Few(runs) } else { Self::Many(Sketch::of(runs.iter().map(|(value, _)| value))) }
     }
@@ -123,7 +126,7 @@ impl<V: Valued> Merge for Distinct<V> {
     }
 }
 
-/// The few values of a shard's numbers, in an open table.
+/// An open-addressing hash table that counts a small number of distinct keys.
 struct Table {
     keys: [u64; PLACES],
     rows: [u32; PLACES],
@@ -131,7 +134,7 @@ struct Table {
 }
 
 impl Table {
-    /// Counts a value; false where there is no room for another one.
+    /// Counts a key. Returns false if the key is new and the table is at its limit.
     #[inline(always)]
     fn add(&mut self, key: u64) -> bool {
         let mut at = key.bits() as usize % PLACES;
@@ -157,7 +160,7 @@ impl Table {
     }
 }
 
-/// The distinct finite numbers of a shard.
+/// Returns the distinct finite numbers of a shard.
 pub(super) fn of_numbers<T: Number>(values: &[T]) -> Distinct<u64> {
     let mut table = Table { keys: [0; PLACES], rows: [0; PLACES], len: 0 };
     let finite = |value: &T| Some(value.number()).filter(|number| number.is_finite()).map(key);
@@ -169,7 +172,8 @@ pub(super) fn of_numbers<T: Number>(values: &[T]) -> Distinct<u64> {
     all
 }
 
-/// [`Sketch::of`] the keys of finite numbers, without a branch that a number decides. The first one is finite, and stands in for the others.
+/// A branch-free SIMD kernel that sketches the keys of the finite numbers. The first number must be finite, and is
+/// substituted for non-finite ones.
 struct Sketching<'a, T>(&'a [T]);
 
 impl<T: Number> Kernel for Sketching<'_, T> {
@@ -177,7 +181,7 @@ impl<T: Number> Kernel for Sketching<'_, T> {
 
     #[inline(always)]
     fn run<V: Vector>(self) -> Sketch {
-        // A bit for each rank that a register has seen.
+        // Each register has one bit for every rank that it has seen.
         let (mut ranks, mut hashes, first) = ([0_u64; REGISTERS], [0_u64; 256], self.0[0].number());
         for values in self.0.chunks(hashes.len()) {
             for (hash, value) in hashes.iter_mut().zip(values) {
@@ -201,10 +205,10 @@ mod tests {
         let numbers = |n: u32| (0..50_000u32).map(|i| f64::from(i % n) / 7.0 - 100.0).collect::<Vec<_>>();
         match of_numbers(&numbers(FEW as u32)) {
             Distinct::Few(runs) => assert_eq!((runs.len(), runs.iter().map(|(_, rows)| rows).sum()), (FEW, 50_000)),
-            Distinct::Many(_) => panic!("they are few"),
+            Distinct::Many(_) => panic!("expected exact counts"),
         }
         for n in [257, 1_000, 3_000, 10_000, 50_000] {
-            let Distinct::Many(sketch) = of_numbers(&numbers(n)) else { panic!("they are many") };
+            let Distinct::Many(sketch) = of_numbers(&numbers(n)) else { panic!("expected a sketch") };
             let (found, expected) = (sketch.estimate() as f64, f64::from(n));
             assert!((found / expected - 1.0).abs() < 0.1, "{found} of {expected}");
         }

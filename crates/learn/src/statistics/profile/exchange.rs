@@ -1,4 +1,5 @@
-//! Reduce-scatter for the profile. Each owner describes some columns, so the sampled rows do not reach the coordinator.
+//! Reduce-scatter for the data profile. Each owning worker profiles a range of columns, so the sampled rows never reach
+//! the coordinator.
 
 use std::ops::Range;
 
@@ -20,7 +21,7 @@ const SKETCH_BYTES: u64 = 2 << 10;
 #[derive(Serialize, Deserialize)]
 pub(super) struct ColumnsRequest {
     columns: Range<usize>,
-    /// Their moments over the training rows. The first step has none yet, and its partials bring them.
+    /// Their moments over the training rows. `None` in the first step, whose partials contain the moments.
     moments: Option<PerColumn<Moments>>,
 }
 
@@ -57,7 +58,7 @@ impl ReduceScatter for Profile {
     }
 
     fn split(&self, routing: &Self::Routing, partial: Partial) -> Vec<Option<Partial>> {
-        // The first step has the moments of all columns. Those of later groups are dealt out in turn.
+        // The first step has the moments of all columns. Those of later groups are assigned round-robin.
         let find_owner = |column: usize| routing.iter().position(|own| own.contains(&column)).unwrap_or(column % routing.len());
         let owners: Vec<usize> = (0..self.names.len()).map(find_owner).collect();
         let mut parts = partial.columns.into_iter();
@@ -82,7 +83,7 @@ impl ReduceScatter for Profile {
         let training = request.moments.or_else(|| select_training_moments(&moments, &request.columns));
         let profiles = self.describe_columns(request.columns, parts, &training.unwrap_or_default());
         let profiles =
-            serde_json::to_string(&profiles).map_err(|error| LearnError::Data(format!("encode a profile: {error}")))?;
+            serde_json::to_string(&profiles).map_err(|error| LearnError::Data(format!("cannot encode a column profile: {error}")))?;
         Ok(ColumnsResult { moments, profiles })
     }
 
@@ -90,7 +91,7 @@ impl ReduceScatter for Profile {
         for ColumnsResult { moments, profiles } in results.into_iter().flatten() {
             state.moments.merge(moments);
             let profiles = serde_json::from_str::<Vec<ColumnProfile>>(&profiles);
-            state.columns.extend(profiles.map_err(|error| LearnError::Data(format!("decode a profile: {error}")))?);
+            state.columns.extend(profiles.map_err(|error| LearnError::Data(format!("cannot decode a column profile: {error}")))?);
         }
         Ok(self.finish_group(state))
     }

@@ -1,6 +1,9 @@
-//! `profile`: what the training rows look like, kept with a model so that later rows can be compared with them. Moments
-//! and missing values count every row; what needs values in order comes from all rows where that is little, else from
-//! rows drawn by counter. Columns go in groups, a step each, so that a partial stays bounded.
+//! Data profiling: the `profile` program summarizes each column of the training rows.
+//!
+//! The profile is stored with the model, so that later rows can be compared with it. Moments and missing counts cover
+//! every row. Quantiles and frequent values are exact if a column has few distinct values or few rows, and otherwise
+//! come from a reproducible random sample. Columns are processed in groups, one per step, which bounds the size of a
+//! partial.
 
 mod column;
 mod distinct;
@@ -26,79 +29,86 @@ use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{EncodedShard, Segment};
 
-/// Distinct values up to which a column is known exactly, however many rows it has.
+/// A column with at most this many distinct values is profiled exactly, regardless of its number of rows.
 pub const FEW: usize = 256;
-/// Probabilities of [`NumberProfile::quantiles`]: twenty bins of equal share, and the tails.
+/// The probabilities of [`NumberProfile::quantiles`]: steps of 5%, plus the 1% and 99% tails.
 pub const PROBABILITIES: [f64; 21] =
     [0.01, 0.05, 0.1, 0.15, 0.2, 0.25, 0.3, 0.35, 0.4, 0.45, 0.5, 0.55, 0.6, 0.65, 0.7, 0.75, 0.8, 0.85, 0.9, 0.95, 0.99];
-/// Columns of a step.
+/// The number of columns processed in one step.
 const COLUMNS: usize = 64;
-/// Frequent values that are listed: of a column, of all columns together, and of a column at least.
+/// The maximum number of frequent values listed per column.
 const TOP: usize = 50;
+/// The number of frequent values to list over all columns, which lowers the limit per column for wide tables.
 const TOP_OF_ALL: usize = 100_000;
+/// The limit per column never falls below this value.
 const LEAST_TOP: usize = 5;
 
 /// The result of `profile`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ProfileOutput {
-    /// Moments of the numeric columns by segment.
+    /// The moments of the numeric columns by data split.
     #[serde(flatten)]
     pub moments: MomentsOutput,
-    /// Columns over the training rows, in schema order; those that are neither numbers nor text are absent.
+    /// The profile of each column over the training rows, in schema order. Columns that are neither numeric nor strings
+    /// are absent.
     #[serde(default)]
     pub columns: Vec<ColumnProfile>,
 }
 
-/// What is known of one column.
+/// The profile of one column.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ColumnProfile {
     /// Column name.
     pub name: String,
-    /// Type of the column, where whoever asked has said it.
+    /// The data type of the column, if the caller has filled it in.
     #[serde(rename = "type", default, skip_serializing_if = "String::is_empty")]
     pub data_type: String,
-    /// Rows.
+    /// The number of rows.
     pub rows: u64,
     /// Rows with null or NaN.
     pub missing: u64,
-    /// Different values; infinite ones are left out here and below. Where `exact` is false an estimate, off by 3 % as a rule.
+    /// The number of distinct values. Infinite values are excluded here and in the fields below. If `exact` is false,
+    /// this is an estimate with a typical error of 3%.
     pub distinct: u64,
-    /// Whether `distinct`, `top` and what [`NumberProfile`] takes from `sampled` rows are those of all rows: the column has
-    /// at most [`FEW`] different values, or no more rows than are drawn.
+    /// True if `distinct`, `top` and the sample-based fields of [`NumberProfile`] cover all rows. This holds if the
+    /// column has at most [`MAX_EXACT_DISTINCT`] distinct values or every row was sampled.
     pub exact: bool,
-    /// Rows with a value from which `top` and the quantiles come: all, or those that were drawn.
+    /// The number of non-missing rows that `top` and the quantiles are based on: either all of them or the sample.
     pub sampled: u64,
-    /// The most frequent values, the first one most; of equally frequent ones the smaller first. A value's share is its rows
-    /// divided by `sampled`. Where not all are listed, those of a single row are left out.
+    /// The most frequent values in descending order of frequency, with ties in ascending order of value. The frequency
+    /// of a value is its row count divided by `sampled`. If not all values fit in the list, those that occur once are
+    /// omitted.
     pub top: Vec<Frequent>,
-    /// More of columns of numbers; booleans are 0 and 1, dates days and timestamps nanoseconds since 1970.
+    /// Additional statistics of numeric columns. Booleans count as 0 and 1, dates as days, and timestamps as
+    /// nanoseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub numbers: Option<NumberProfile>,
-    /// Where the `sampled` values lie, for comparing later rows with them.
+    /// The histogram of the `sampled` values, for drift detection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spread: Option<Spread>,
 }
 
-/// A value and how often it was met among the `sampled` rows.
+/// A value and its number of occurrences in the `sampled` rows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Frequent {
     /// The value.
     pub value: Value,
-    /// Rows that have it.
+    /// The number of rows with this value.
     pub rows: u64,
 }
 
-/// A value of a column.
+/// A column value in a profile.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Value {
     /// A number.
     Number(f64),
-    /// A text; one of more than 64 bytes is its beginning, `…` and 16 digits that tell it from others.
+    /// A string. One longer than 64 bytes is stored as its prefix, `…` and a 16-digit hash.
     Text(VocabularyValue),
 }
 
-/// What is known of numbers: of finite ones, but for `infinite`. A value that does not fit into an f64 is null.
+/// Statistics of a numeric column. All except `infinite` cover only the finite values. A statistic that overflows an
+/// `f64` is null.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NumberProfile {
     /// Rows with an infinity.
@@ -115,18 +125,18 @@ pub struct NumberProfile {
     pub variance: Option<f64>,
     /// Third standardized moment of the `sampled` rows (`scipy.stats.skew`); null for a constant.
     pub skewness: Option<f64>,
-    /// Fourth standardized moment of the `sampled` rows less 3 (`scipy.stats.kurtosis`); null for a constant.
+    /// Excess kurtosis of the `sampled` rows (`scipy.stats.kurtosis`); null for a constant.
     pub kurtosis: Option<f64>,
     /// Quantiles of the `sampled` rows at [`PROBABILITIES`], interpolated as `numpy.quantile`; empty without values.
     pub quantiles: Vec<f64>,
 }
 
-/// How many frequent values are listed of each of so many columns.
+/// Returns how many frequent values are listed per column in a table with `columns` columns.
 fn most_listed(columns: usize) -> usize {
     (TOP_OF_ALL / columns.max(1)).clamp(LEAST_TOP, TOP)
 }
 
-/// What is known so far, and the first column of the next step.
+/// The results so far, and the first column of the next step.
 #[derive(Debug, Serialize, Deserialize)]
 struct State {
     moments: PerSegment<PerColumn<Moments>>,
@@ -134,7 +144,7 @@ struct State {
     next: u32,
 }
 
-/// Moments, which come with the first step, and the columns of the step over the training rows.
+/// The moments of all columns (first step only), and the partials of this step's columns over the training rows.
 #[derive(Serialize, Deserialize)]
 struct Partial {
     moments: Option<PerSegment<PerColumn<Moments>>>,
@@ -164,12 +174,12 @@ struct Profile {
 }
 
 impl Profile {
-    /// The columns that a step looks at.
+    /// Returns the columns of the step that starts at column `first`.
     fn group(&self, first: u32) -> std::ops::Range<usize> {
         first as usize..self.names.len().min(first as usize + COLUMNS)
     }
 
-    /// Describes some columns from their merged parts and their moments over the training rows.
+    /// Builds the profiles of a range of columns from their merged partials and their moments over the training rows.
     fn describe_columns(
         &self,
         columns: std::ops::Range<usize>,
@@ -236,7 +246,8 @@ impl Algorithm for Profile {
     }
 }
 
-/// `profile` with its parameters checked: `draw` (`seed`, and `rows` of the dataset).
+/// Validates the parameters and builds the `profile` program. `draw` holds the `seed` and the number of `rows` in the
+/// dataset.
 pub fn build(spec: &ProgramSpec, level: Level) -> Result<Box<dyn Program>, LearnError> {
     let Params { draw } = params(spec)?;
     Ok(Box::new(Erased(Profile { names: names(spec), moments: MomentsPass::new(spec, level), draw })))

@@ -1,4 +1,4 @@
-//! What sorted runs of values say: moments, quantiles and the most frequent ones.
+//! Summary statistics from sorted value counts: moments, quantiles and the most frequent values.
 
 use super::{ColumnProfile, Frequent, NumberProfile, PROBABILITIES, Runs, TOP, Value};
 use crate::drift::Spread;
@@ -7,28 +7,28 @@ use crate::statistics::order::{key, value};
 use crate::statistics::quantiles::interpolated;
 use crate::statistics::runs_of_sorted;
 
-/// Finite numbers as runs of their keys.
+/// Counts the finite numbers by sort key.
 pub(crate) fn runs_of(numbers: impl Iterator<Item = f64>) -> Runs<u64, u64> {
     let mut keys: Vec<u64> = numbers.filter(|number| number.is_finite()).map(key).collect();
     keys.sort_unstable();
     runs_of_sorted(keys.into_iter().map(|key| (key, 1)))
 }
 
-/// Rows of all runs.
+/// Returns the sum of all counts.
 pub(super) fn total<V>(runs: &Runs<V, u64>) -> u64 {
     runs.iter().map(|(_, rows)| rows).sum()
 }
 
-/// Numbers with their rows, ascending.
+/// Distinct numbers with their row counts, in ascending order.
 pub(super) struct Summary(Vec<(f64, u64)>);
 
 impl Summary {
-    /// Of runs of keys.
+    /// Converts counts by sort key back to numbers.
     pub(super) fn new(runs: &Runs<u64, u64>) -> Self {
         Self(runs.iter().map(|(key, rows)| (value(*key), *rows)).collect())
     }
 
-    /// All that the values say of themselves.
+    /// Computes the numeric profile of the values.
     pub(super) fn profile(&self, infinite: u64) -> NumberProfile {
         let [mean, second, third, fourth] = self.moments();
         let known = |value: f64| value.is_finite().then_some(value);
@@ -46,12 +46,12 @@ impl Summary {
         }
     }
 
-    /// Where the values lie, if edges are wanted.
+    /// Returns the drift histogram, or `None` if no edges are requested.
     pub(super) fn spread(&self, edges: Option<u64>) -> Option<Spread> {
         Some(Spread::of_numbers(&self.0, edges?))
     }
 
-    /// The mean and the central moments up to the fourth; NaN without values.
+    /// Returns the mean and the second, third and fourth central moments, or NaN if there are no values.
     fn moments(&self) -> [f64; 4] {
         let rows = total(&self.0) as f64;
         let mean_of = |term: &dyn Fn(f64) -> f64| {
@@ -77,18 +77,18 @@ impl Summary {
     }
 }
 
-/// The most frequent values, at most `most`.
+/// Returns up to `limit` of the most frequent values. If not all values fit, those that occur once are omitted.
 pub(super) fn frequent<V>(mut runs: Runs<V, u64>, most: usize, value: impl Fn(V) -> Value) -> Vec<Frequent> {
     if runs.len() > most {
         runs.retain(|(_, rows)| *rows > 1);
     }
-    // Stable: of equally frequent values the smaller stays first.
+    // The sort is stable, so equally frequent values stay in ascending order.
     runs.sort_by_key(|(_, rows)| std::cmp::Reverse(*rows));
     runs.truncate(most);
     runs.into_iter().map(|(v, rows)| Frequent { value: value(v), rows }).collect()
 }
 
-/// A column of which all values are known, in so many rows.
+/// Builds the exact profile of a column with `rows` rows from the counts of all its values.
 pub(crate) fn of_runs<V>(name: &str, rows: u64, runs: Runs<V, u64>, value: impl Fn(V) -> Value) -> ColumnProfile {
     let (sampled, distinct) = (total(&runs), runs.len() as u64);
     let top = frequent(runs, TOP, value);
@@ -97,7 +97,8 @@ pub(crate) fn of_runs<V>(name: &str, rows: u64, runs: Runs<V, u64>, value: impl 
 }
 
 impl ColumnProfile {
-    /// A column of numbers of which all are known: so many infinite ones, and the finite ones as keys.
+    /// Builds the exact profile of a numeric column from its number of infinite values and the counts of its finite
+    /// values by sort key.
     pub(crate) fn of_numbers(name: &str, rows: u64, infinite: u64, runs: Runs<u64, u64>, edges: Option<u64>) -> Self {
         let summary = Summary::new(&runs);
         let (numbers, spread) = (Some(summary.profile(infinite)), summary.spread(edges));

@@ -1,4 +1,4 @@
-//! How often words stand in texts.
+//! Word counts, from which the word2vec vocabulary is selected.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::algorithm::Merge;
 use crate::text::Analyzer;
 
-/// Different words that are counted; more take too much memory.
+/// The maximum number of distinct words that are counted, which bounds memory use.
 pub(super) const MOST_COUNTED: usize = 5_000_000;
 
-/// Times by word; `None` past the limit, so that a partial stays bounded.
+/// The number of occurrences of each word. `None` once the limit is exceeded, which keeps a partial bounded.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Counted(pub(super) Option<BTreeMap<String, u64>>);
 

@@ -1,6 +1,8 @@
-//! `word_vectors`: a vector for each frequent word of one bytes column, by skip-gram with negative sampling. The first step counts
-//! words. In each later one every shard learns from some of its texts, and what they have moved is put together
-//! (docs/decisions/0017-word-vectors.md).
+//! Word embeddings (word2vec): the `word_vectors` program trains a vector for each frequent word of a string column,
+//! using skip-gram with negative sampling.
+//!
+//! The first step counts the words. In each later step, every shard trains on a subset of its documents, and the
+//! updates of all shards are combined. See `docs/decisions/0017-word-vectors.md`.
 
 mod counted;
 mod noise;
@@ -24,70 +26,71 @@ use crate::program::{Erased, Program, ProgramSpec};
 use crate::shard::{Column, EncodedShard, Segment};
 use crate::text::{Analysis, Analyzer};
 
-/// Name in the registry.
+/// The name of this program in the program registry.
 pub const NAME: &str = "word_vectors";
-/// Most numbers of all vectors: twice as many travel in each message.
+/// The maximum total number of vector components. Each step input contains twice as many, because it includes the
+/// context vectors.
 pub const MOST_NUMBERS: usize = 4_000_000;
-/// Most words, however short their vectors are.
+/// The maximum vocabulary size, regardless of the vector size.
 pub const MOST_WORDS: usize = 500_000;
-/// Steps of an epoch.
+/// The number of steps per epoch.
 const STEPS: usize = 32;
 
-/// How vectors are learnt.
+/// The hyperparameters of word2vec training.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Asked {
-    /// The column, which is the first of the shards.
+    /// The name of the text column, which must be the first column of the shards.
     pub column: String,
-    /// How words are found.
+    /// The tokenization settings.
     pub analysis: Analysis,
-    /// Numbers of a vector.
+    /// The number of dimensions of a vector.
     pub size: usize,
-    /// Most words on each side of a word that are its neighbours.
+    /// The maximum number of context words on each side of a word.
     pub window: u32,
-    /// Words that are drawn against each neighbour.
+    /// The number of negative samples per context word.
     pub negative: u32,
-    /// Fewest times that a word stands there.
+    /// The minimum number of occurrences of a word.
     pub least_times: u64,
-    /// Most words: those that stand there most often, of equals the first in bytewise order.
+    /// The maximum vocabulary size. The most frequent words are retained, with ties broken by byte order.
     pub most_words: usize,
-    /// Words with a larger share of all are thinned out; 0: none.
+    /// The frequency above which words are subsampled, or 0 to disable subsampling.
     pub sample: f64,
-    /// Passes over the texts.
+    /// The number of passes over the documents.
     pub epochs: u32,
-    /// Length of the first steps; it falls to 0 along a line.
+    /// The initial learning rate, which decays linearly to 0.
     pub learning_rate: f64,
-    /// Of all that is drawn.
+    /// The random seed.
     pub seed: u64,
 }
 
 /// The result of `word_vectors`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct WordVectorsOutput {
-    /// Of no words, if none is frequent enough.
+    /// The trained vectors. Empty if no word is frequent enough.
     pub vectors: Vectors,
-    /// Words that were frequent enough and found no room.
+    /// The number of words that were frequent enough but exceeded the vocabulary size.
     pub left_out: usize,
 }
 
-/// All that is learnt so far. It has no words until they are counted.
+/// The training state. `words` is empty until the words have been counted.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct State {
     step: usize,
-    /// Bytewise ascending.
+    /// The vocabulary in byte order.
     words: Vec<String>,
     left_out: usize,
-    /// How likely each word is kept where it stands.
+    /// For each word, the probability that subsampling retains an occurrence.
     kept: Vec<f64>,
     noise: Noise,
-    /// The vector of each word, then that of each word as a neighbour.
+    /// The word vectors, followed by the context vectors.
     numbers: Vec<f32>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Partial {
     counted: Option<Counted>,
-    /// By the place of the vector.
+    /// The updates by vector index.
     moved: BTreeMap<usize, Moved>,
 }
 
@@ -106,12 +109,12 @@ struct WordVectors {
 }
 
 impl WordVectors {
-    /// Chooses the words, and draws their first vectors.
+    /// Selects the vocabulary and initializes the vectors at random.
     fn begin(&self, counted: Counted) -> Result<State, LearnError> {
         let asked = &self.asked;
         let Counted(Some(all)) = counted else {
             return Err(LearnError::Data(format!(
-                "column `{}` has more than {MOST_COUNTED} different words: leave numbers and codes out by `pattern`",
+                "column `{}` has more than {MOST_COUNTED} distinct words: use `pattern` to exclude numbers and codes",
                 asked.column
             )));
         };
@@ -160,7 +163,7 @@ impl Algorithm for WordVectors {
         }
         let rate = self.asked.learning_rate * (1.0 - (state.step as f64 + 0.5) / self.steps() as f64);
         let mut learner = SkipGram::new(&self.asked, state, shard.index, rate);
-        // Rows take turns, so that each step sees all parts of a sorted table.
+        // Each step takes a strided subset of the rows, so that it covers all parts of a sorted table.
         let due = codes.iter().skip((state.step + shard.index as usize) % STEPS).step_by(STEPS);
         let mut words: Vec<usize> = Vec::new();
         for text in due.filter_map(|code| values.get(*code as usize)) {
@@ -186,7 +189,7 @@ impl Algorithm for WordVectors {
                 moved.apply(vector);
             }
         }
-        // Sound vectors have numbers of about 1.
+        // The components of converging vectors have a magnitude of about 1.
         if !state.numbers.iter().all(|x| x.abs() < 1e4) {
             let column = &self.asked.column;
             return Err(LearnError::Data(format!("the word vectors of column `{column}` diverge: lower `learning_rate`")));
@@ -202,14 +205,14 @@ impl Algorithm for WordVectors {
     }
 }
 
-/// `word_vectors` over the training rows, with its parameters checked: those of [`Asked`].
+/// Validates the parameters (see [`Word2VecParams`]) and builds the `word_vectors` program over the training rows.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn Program>, LearnError> {
     let asked: Asked = params(spec)?;
     if asked.size == 0 || [asked.window, asked.negative, asked.epochs].contains(&0) {
-        return Err(LearnError::param(NAME, "size, window, negative and epochs are at least 1"));
+        return Err(LearnError::param(NAME, "size, window, negative and epochs must be at least 1"));
     }
     if asked.most_words > MOST_WORDS.min(MOST_NUMBERS / asked.size) {
-        return Err(LearnError::param(NAME, format!("{MOST_WORDS} words and {MOST_NUMBERS} numbers are possible")));
+        return Err(LearnError::param(NAME, format!("the vocabulary is too large: the limits are {MOST_WORDS} words and {MOST_NUMBERS} vector components in total")));
     }
     let analyzer = Analyzer::new(&asked.analysis).map_err(|e| LearnError::param("analysis", e))?;
     Ok(Box::new(Erased(WordVectors { asked, analyzer })))

@@ -1,18 +1,19 @@
-//! Words that are drawn against true neighbours, each as often as its count to the power ¾, by an alias table.
+//! Negative sampling: draws words with probability proportional to their count to the power 3/4, using an alias table.
 
 use serde::{Deserialize, Serialize};
 
-/// A cell for each word: the share of it that the word has itself, and the word that has the rest.
+/// An alias table with one cell per word: the probability of choosing that word, and the alias to choose otherwise.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Noise(Vec<(f64, usize)>);
 
 impl Noise {
-    /// Of words that stand there so many times.
+    /// Builds the table from the count of each word.
     pub(super) fn of(times: &[u64]) -> Self {
         let weights: Vec<f64> = times.iter().map(|times| (*times as f64).sqrt()).map(|root| root * root.sqrt()).collect();
         let mean = weights.iter().fold(0.0_f64, |sum, weight| sum + weight) / weights.len() as f64;
         let mut cells: Vec<(f64, usize)> = weights.iter().enumerate().map(|(word, weight)| (weight / mean, word)).collect();
         let (mut light, mut heavy): (Vec<usize>, Vec<usize>) = (0..cells.len()).partition(|word| cells[*word].0 < 1.0);
+        // Fill each underfull cell with probability taken from an overfull one (Vose's method).
         while let (Some(taker), Some(giver)) = (light.pop(), heavy.pop()) {
             let left = cells[giver].0 - (1.0 - cells[taker].0);
             cells[taker].1 = giver;
@@ -22,7 +23,7 @@ impl Noise {
         Self(cells)
     }
 
-    /// The word of a number in [0, 1).
+    /// Maps a uniform random number in [0, 1) to a word index.
     pub(super) fn word(&self, drawn: f64) -> usize {
         let place = drawn * self.0.len() as f64;
         let cell = (place as usize).min(self.0.len() - 1);

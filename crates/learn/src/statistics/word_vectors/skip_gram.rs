@@ -1,5 +1,6 @@
-//! What a shard does in a step: stochastic gradient descent on its own copies of the vectors that its texts touch. And how the
-//! moves of several shards become one.
+//! Skip-gram training on one shard, and the rule that combines the updates of several shards.
+//!
+//! In each step, a shard runs stochastic gradient descent on local copies of the vectors that its documents touch.
 
 use std::collections::BTreeMap;
 
@@ -10,28 +11,32 @@ use crate::algorithm::Merge;
 use crate::math;
 use crate::philox::Stream;
 
-/// How shards have moved a vector: sums over them.
+/// The updates of one vector, summed over shards.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Moved {
+    /// The sum of the shards' changes to the vector.
     by: Vec<f32>,
-    /// Learning rate times the trace of the loss's Hessian, over all updates.
+    /// The learning rate times the trace of the loss Hessian, summed over all gradient steps.
     curvature: f64,
-    /// [`way`] of each shard's own curvature.
+    /// The sum of [`convergence_fraction`] over the shards.
     ways: f64,
 }
 
-/// The share of the way to its optimum that a vector has gone. Half of the trace is the least with which no direction of a
-/// quadratic loss diverges. Never 0.
+/// Estimates the fraction of the distance to its optimum that a vector has covered, given its accumulated curvature.
+///
+/// Half of the trace is the smallest factor for which no direction of a quadratic loss diverges. The result is never 0.
 fn way(curvature: f64) -> f64 {
     -math::expm1(-0.5 * curvature)
 }
 
-/// Curvature of a vector that has met only zeros.
+/// The initial curvature of a vector, which keeps it positive even if the vector is paired only with zero vectors.
 const LEAST_CURVATURE: f64 = 1e-9;
 
 impl Moved {
-    /// Moves a vector as far as the shards would have one after the other: by the sum of their moves where each has gone a little
-    /// of the way (rare words), by the mean where each has gone all of it (frequent ones).
+    /// Moves a vector about as far as training on the shards sequentially would have.
+    ///
+    /// This is the sum of the updates if each shard covered only a small part of the distance to the optimum (rare
+    /// words), and their mean if each covered all of it (frequent words).
     pub(super) fn apply(&self, vector: &mut [f32]) {
         add(vector, (way(self.curvature) / self.ways) as f32, &self.by);
     }
@@ -49,20 +54,20 @@ impl Merge for Moved {
     }
 }
 
-/// A shard's copy of a vector.
+/// A shard's local copy of a vector, with its accumulated curvature.
 #[derive(Clone)]
 struct Own {
     vector: Vec<f32>,
     curvature: f64,
 }
 
-/// Learns from the texts of one shard in one step.
+/// Trains on the documents of one shard for one step.
 pub(super) struct SkipGram<'a> {
     asked: &'a Asked,
     state: &'a State,
     rate: f64,
-    /// Log odds against a true neighbour. Vectors that had to learn them would share one direction, whose curvature holds
-    /// all others back.
+    /// The prior log odds against a true context word, which are subtracted as a fixed bias. If the vectors had to
+    /// learn this bias, they would share one direction whose curvature would slow down all others.
     odds: f64,
     stream: Stream,
     draws: u128,
@@ -77,11 +82,11 @@ impl<'a> SkipGram<'a> {
         Self { asked, state, rate, odds, stream, draws: 0, copies, pull: vec![0.0; asked.size] }
     }
 
-    /// Learns from the known words of a text.
+    /// Trains on the in-vocabulary words of one document.
     pub(super) fn read(&mut self, words: &[usize]) {
         let words: Vec<usize> = words.iter().copied().filter(|word| self.draw() < self.state.kept[*word]).collect();
         for (at, neighbour) in words.iter().enumerate() {
-            // Near words count more often than far ones.
+            // A random window size gives near words more weight than distant ones.
             let reach = 1 + (self.draw() * f64::from(self.asked.window)) as usize;
             for word in words[at.saturating_sub(reach)..at].iter().chain(words[at + 1..].iter().take(reach)) {
                 self.pair(*word, *neighbour);
@@ -89,7 +94,7 @@ impl<'a> SkipGram<'a> {
         }
     }
 
-    /// How the vectors have moved, by their places.
+    /// Returns the updates of the vectors, by vector index.
     pub(super) fn moved(self) -> BTreeMap<usize, Moved> {
         let mut moved = BTreeMap::new();
         for (at, (own, before)) in self.copies.into_iter().zip(self.state.numbers.chunks_exact(self.asked.size)).enumerate() {
@@ -101,7 +106,7 @@ impl<'a> SkipGram<'a> {
         moved
     }
 
-    /// One update of the logistic loss that tells a word's neighbour from drawn words.
+    /// Takes one gradient step on the logistic loss that distinguishes a true context word from negative samples.
     fn pair(&mut self, word: usize, neighbour: usize) {
         let mut own = self.take(word);
         let square = dot(&own.vector, &own.vector);
@@ -138,7 +143,7 @@ impl<'a> SkipGram<'a> {
     }
 }
 
-/// In eight lanes, whatever registers there are.
+/// Returns the dot product. It always uses eight lanes, so the result does not depend on the instruction set.
 fn dot(a: &[f32], b: &[f32]) -> f64 {
     let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<8>(), b.as_chunks::<8>());
     let mut lanes = [0.0_f32; 8];

@@ -1,11 +1,11 @@
-//! Words with their vectors, as a model keeps them.
+//! Word embedding table, in the form in which a model stores it.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::program::encode;
 
-/// Words, each with as many finite numbers.
+/// A vocabulary with one vector per word. All vectors have the same size and finite components.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(into = "Written", try_from = "Written")]
 pub struct Vectors {
@@ -15,7 +15,7 @@ pub struct Vectors {
 }
 
 impl Vectors {
-    /// Of words in bytewise order, and their vectors one behind the other.
+    /// Creates the table from words in byte order and their concatenated vectors.
     pub(super) fn new(words: Vec<String>, numbers: Vec<f32>) -> Result<Self, String> {
         if !(words.is_sorted() && numbers.len().is_multiple_of(words.len()) && numbers.iter().all(|x| x.is_finite())) {
             return Err(DAMAGED.to_owned());
@@ -24,36 +24,37 @@ impl Vectors {
         Ok(Self { words, numbers, digest })
     }
 
-    /// The words, bytewise ascending.
+    /// Returns the words in byte order.
     pub fn words(&self) -> &[String] {
         &self.words
     }
 
-    /// Numbers of a vector; 0 without words.
+    /// Returns the number of dimensions, or 0 if there are no words.
     pub fn size(&self) -> usize {
         self.numbers.len() / self.words.len().max(1)
     }
 
-    /// The vector of a word, if it is known.
+    /// Returns the vector of a word, or `None` if it is not in the vocabulary.
     pub fn of(&self, word: &str) -> Option<&[f32]> {
         let size = self.size();
         place(&self.words, word).map(|at| &self.numbers[at * size..][..size])
     }
 
-    /// A hash of all of it.
+    /// Returns a hash of all words and vectors.
     pub fn digest(&self) -> u128 {
         self.digest
     }
 }
 
-/// Where a word stands among words in bytewise order.
+/// Returns the index of a word in a list that is sorted in byte order.
 pub(super) fn place(words: &[String], word: &str) -> Option<usize> {
     words.binary_search_by(|known| known.as_str().cmp(word)).ok()
 }
 
-const DAMAGED: &str = "word vectors are damaged: sorted words expected, each with as many finite numbers";
+const DAMAGED: &str = "the word vectors are corrupt: expected sorted words, each with a finite vector of the same size";
 
-/// Numbers stand as eight hexadecimal digits of their bits: millions of JSON values would take many times the room.
+/// The serialized form. Each component is stored as eight hexadecimal digits of its bits, because millions of JSON
+/// values would take many times the space.
 #[derive(Serialize, Deserialize)]
 struct Written {
     words: Vec<String>,

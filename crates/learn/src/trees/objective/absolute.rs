@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Row;
 
-/// |f − y|. The second derivative is taken for 1, as LightGBM does.
+/// The L1 objective |f − y|. As in LightGBM, the Hessian is taken to be 1.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Absolute;
 

@@ -1,4 +1,4 @@
-//! Gamma deviance of positive amounts under the log link: f + y e^−f.
+//! Gamma deviance with a log link, for positive targets: f + y e^−f.
 
 use serde::{Deserialize, Serialize};
 

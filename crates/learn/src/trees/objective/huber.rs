@@ -1,14 +1,14 @@
-//! Huber's loss: squared up to a residual of `delta`, absolute beyond (P. J. Huber, 1964).
+//! Huber loss: squared for residuals up to `delta`, and absolute beyond that (P. J. Huber, 1964).
 
 use serde::{Deserialize, Serialize};
 
 use super::Row;
 
-/// (f − y)² / 2 up to |f − y| = delta, then delta · (|f − y| − delta / 2). The second derivative is taken for 1
-/// everywhere, as LightGBM does.
+/// (f − y)² / 2 if |f − y| <= delta, and delta · (|f − y| − delta / 2) otherwise. As in LightGBM, the Hessian is taken
+/// to be 1 everywhere.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Huber {
-    /// Residual from which the loss is absolute.
+    /// The residual beyond which the loss is linear.
     pub delta: f64,
 }
 

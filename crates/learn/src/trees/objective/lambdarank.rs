@@ -1,15 +1,17 @@
-//! LambdaMART: pairs weighed by what NDCG would change. Sources: C. Burges (2010), "From RankNet to LambdaRank to
-//! LambdaMART"; LightGBM's objective of the same name, whose parameters these are.
+//! LambdaMART: a pairwise ranking objective that weights each pair by the change in NDCG from swapping it.
+//!
+//! See C. Burges (2010), "From RankNet to LambdaRank to LambdaMART". The parameters are those of LightGBM's
+//! `lambdarank` objective.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Pairs, QueryLoss};
 use crate::query::{Ranked, dcg, discount, gain};
 
-/// NDCG of graded labels.
+/// Optimizes NDCG for graded relevance labels.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Lambdarank {
-    /// Which pairs count, and how.
+    /// The pair selection and weighting parameters.
     pub pairs: Pairs,
 }
 
@@ -18,7 +20,7 @@ impl QueryLoss for Lambdarank {
         self.pairs
     }
 
-    /// Gains and discounts; 1 / the best DCG.
+    /// Computes the gain and discount of each rank, and returns 1 / the ideal DCG.
     fn worth(self, labels: &[f64], [gains, discounts]: &mut [Vec<f64>; 2]) -> f64 {
         gains.clear();
         gains.extend(labels.iter().map(|label| gain(*label)));

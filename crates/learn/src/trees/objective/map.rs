@@ -1,15 +1,17 @@
-//! Pairs weighed by what the average precision would change, as XGBoost's `rank:map` has it; pairs are chosen and normed
-//! as those of `lambdarank`. Source of the idea: C. Burges (2010), "From RankNet to LambdaRank to LambdaMART", section 6.
+//! Mean average precision (MAP) ranking objective, like XGBoost's `rank:map`.
+//!
+//! Each pair is weighted by the change in average precision from swapping it. Pairs are selected and normalized as for
+//! `lambdarank`. See C. Burges (2010), "From RankNet to LambdaRank to LambdaMART", section 6.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Pairs, QueryLoss};
 use crate::query::Ranked;
 
-/// Mean average precision of labels 0 and 1.
+/// Optimizes mean average precision for binary relevance labels.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct MeanPrecision {
-    /// Which pairs count, and how.
+    /// The pair selection and weighting parameters.
     pub pairs: Pairs,
 }
 
@@ -18,10 +20,15 @@ impl QueryLoss for MeanPrecision {
         self.pairs
     }
 
-    /// With n(k) relevant rows down to rank k (from 1) and s(k) = Σ 1/r over those: a relevant row at rank k counts n(k)/k.
-    /// When ranks i < j of different labels change places, the count at j, n(j)/j, is lost or won whichever of the two is
-    /// relevant; that at i is n(i)/i, or (n(i) + 1)/i if no relevant row was there; and each relevant row between them has
-    /// one more or less above it: s(j − 1) − s(i). The parts of i and of j stand here; 1 / the relevant rows.
+    /// Computes each rank's terms as the upper and as the lower row of a pair, and returns 1 / the number of relevant
+    /// rows.
+    ///
+    /// Let n(k) be the number of relevant rows in ranks 1 to k, and s(k) the sum of 1/r over their ranks r. A relevant
+    /// row at rank k contributes n(k)/k. Swapping ranks i < j with different labels changes three things:
+    ///
+    /// * The contribution at j, n(j)/j, is gained or lost.
+    /// * So is the contribution at i: n(i)/i, or (n(i) + 1)/i if that row was not relevant.
+    /// * Each relevant row in between has one more or one fewer above it, for a total of s(j − 1) − s(i).
     fn worth(self, labels: &[f64], [upper, lower]: &mut [Vec<f64>; 2]) -> f64 {
         upper.clear();
         lower.clear();

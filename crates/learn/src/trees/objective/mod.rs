@@ -1,5 +1,7 @@
-//! What is boosted: a file an objective. An objective gives, for a score and a target, the loss with its first two
-//! derivatives, the score to begin with and the link from score to prediction.
+//! Objective functions for tree learners, one per file.
+//!
+//! Given a raw score and a target, an objective provides the loss, gradient and Hessian. It also determines the base
+//! score and the link function from raw score to prediction.
 
 mod absolute;
 mod binary;
@@ -36,48 +38,51 @@ pub use shares::Shares;
 pub use squared_error::SquaredError;
 pub use tweedie::Tweedie;
 
-/// A loss of a row.
+/// An objective whose loss depends on one score per row.
 pub trait Row: Copy {
-    /// Derivative, second derivative (or what stands for it) and value at a score.
+    /// Returns the gradient, the Hessian (or a surrogate for it), and the loss.
     fn row(self, score: f64, target: f64) -> [f64; 3];
 }
 
-/// Ranks that the loss of a ranking looks at.
+/// The rank cutoff of the reported ranking loss, such as NDCG@10.
 pub const MEASURED_RANKS: usize = 10;
 
-/// Which pairs of rows of a query count, and how; names and defaults are LightGBM's.
+/// The parameters of pairwise ranking objectives. The names and defaults follow LightGBM.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Pairs {
-    /// The upper row of a pair stands above this rank.
+    /// Only pairs whose higher-ranked row is within this many top ranks are used.
     pub truncation_level: u32,
-    /// Steepness of the probability that a pair is in the wrong order.
+    /// The steepness of the sigmoid that models the probability of a pair being misordered.
     pub sigmoid: f64,
-    /// Whether the gradients of a query are brought to a like size.
+    /// Whether to normalize the gradients of each query.
     pub norm: bool,
 }
 
-/// A loss of a query.
+/// A ranking objective, whose loss depends on all rows of a query.
 pub trait QueryLoss: Copy {
-    /// Which pairs count, and how.
+    /// Returns the pair selection and weighting parameters.
     fn pairs(self) -> Pairs;
-    /// For the labels of a query by rank, what the place of each row is worth: two numbers a rank. Gives the factor that
-    /// every change has; 0 where no order is better than another.
+    /// Given a query's labels in ranked order, fills `terms` with two values per rank for use by [`Self::swap_delta`].
+    ///
+    /// Returns the normalization factor of all deltas, or 0 if the query has no relevant rows.
     fn worth(self, labels: &[f64], worth: &mut [Vec<f64>; 2]) -> f64;
-    /// By how much the measure would change if two rows of different labels changed places, without the factor.
+    /// Returns the unnormalized change in the metric if two rows with different labels swapped ranks.
     fn change(upper: [f64; 2], lower: [f64; 2]) -> f64;
-    /// 1 − the measure of the first [`MEASURED_RANKS`] ranks: what early stopping looks at.
+    /// Returns 1 minus the metric over the top [`EVAL_AT`] ranks. Early stopping monitors this.
     fn loss(self, ranked: &Ranked) -> f64;
 }
 
-/// A loss of rows with a score for each class.
+/// An objective with one score per class.
 pub trait Classes: Copy {
-    /// Turns the scores of some rows, `LANES` for each class, into what slopes are made from; gives the losses.
+    /// Converts the scores of `LANES` rows in place to the predictions that [`Self::gradient`] takes, and returns the
+    /// rows' losses.
     fn block(self, scores: &mut [[f64; LANES]], target: &[f64; LANES]) -> [f64; LANES];
-    /// Derivative and second derivative (or what stands for it) by the score of a class; `hit` is 1 for the row's own.
+    /// Returns the gradient and Hessian (or a surrogate) for one class. `hit` is 1 for the row's true class, and 0
+    /// otherwise.
     fn slope(self, prediction: f64, hit: f64) -> [f64; 2];
 }
 
-/// What is boosted.
+/// The objective function of a tree learner, in terms of the raw score f and the target y.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Objective {
@@ -87,7 +92,7 @@ pub enum Objective {
     Binary(Binary),
     /// (f − y)² / 2 of a probability f.
     Brier(SquaredError),
-    /// Squared up to a residual, absolute beyond.
+    /// The Huber loss: squared for small residuals, and absolute for large ones.
     Huber(Huber),
     /// The pinball loss.
     Quantile(Quantile),
@@ -109,13 +114,13 @@ pub enum Objective {
     Shares(Shares),
 }
 
-/// From score to prediction.
+/// The inverse link function, which converts raw scores to predictions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Link {
     /// The score is the prediction.
     Identity,
-    /// The score, kept between 0 and 1.
+    /// The score, clamped to [0, 1].
     Probability,
     /// 1 / (1 + e^−score).
     Logistic,
@@ -123,9 +128,9 @@ pub enum Link {
     Log,
     /// e^score of each class, divided by their sum.
     Softmax,
-    /// The score of each class, at least 0, divided by their sum; all the same where all are 0.
+    /// The class scores, clamped at 0 and normalized to sum to 1. Uniform if all are 0.
     Shares,
-    /// The square of the score, with its sign. Of models from elsewhere, as the next ones.
+    /// The signed square of the score. This and the following variants only occur in imported models.
     Square,
     /// ln(1 + e^score).
     LogOnePlus,
@@ -134,7 +139,7 @@ pub enum Link {
 }
 
 impl Link {
-    /// Turns the scores of rows, `outputs` each, into predictions.
+    /// Converts row-major scores, `outputs` per row, to predictions in place.
     pub fn predict(self, scores: &mut [f64], outputs: usize) {
         match self {
             Link::Identity => {}
@@ -150,7 +155,7 @@ impl Link {
     }
 }
 
-/// e^x of each, divided by their sum.
+/// Applies the softmax function in place.
 fn softmax(scores: &mut [f64]) {
     let most = scores.iter().fold(f64::NEG_INFINITY, |a, &b| if b > a { b } else { a });
     scores.iter_mut().for_each(|x| *x = math::exp(*x - most));
@@ -158,7 +163,7 @@ fn softmax(scores: &mut [f64]) {
     scores.iter_mut().for_each(|x| *x /= sum);
 }
 
-/// Each, at least 0, divided by their sum; all the same where all are 0.
+/// Clamps the scores at 0 and normalizes them to sum to 1. The result is uniform if all are 0.
 fn shares(scores: &mut [f64]) {
     scores.iter_mut().for_each(|x| *x = if *x > 0.0 { *x } else { 0.0 });
     let sum: f64 = scores.iter().sum();
@@ -166,25 +171,25 @@ fn shares(scores: &mut [f64]) {
     scores.iter_mut().for_each(|x| *x = if sum > 0.0 { *x / sum } else { even });
 }
 
-/// Targets that an objective takes.
+/// The target values that an objective accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Targets {
     /// Any number.
     Any,
     /// 0 or 1.
     Classes,
-    /// A class: a whole number below this one.
+    /// A class index: a non-negative integer below this bound.
     Below(u32),
     /// At least 0.
     NotNegative,
     /// Above 0.
     Positive,
-    /// Whole numbers from 0 to this one.
+    /// Relevance labels: integers from 0 up to and including this bound.
     Labels(u32),
 }
 
 impl Objective {
-    /// From score to prediction.
+    /// Returns the function that converts raw scores to predictions.
     pub fn link(self) -> Link {
         match self {
             Objective::SquaredError(_) | Objective::Huber(_) | Objective::Quantile(_) | Objective::Absolute(_) => Link::Identity,
@@ -197,7 +202,7 @@ impl Objective {
         }
     }
 
-    /// What its models predict.
+    /// Returns the prediction task.
     pub fn task(self) -> Task {
         match self {
             Objective::Binary(_) | Objective::Brier(_) => Task::Binary,
@@ -207,7 +212,7 @@ impl Objective {
         }
     }
 
-    /// Targets that it takes.
+    /// Returns the target values that the objective accepts.
     pub fn targets(self) -> Targets {
         match self {
             Objective::SquaredError(_) | Objective::Huber(_) | Objective::Quantile(_) | Objective::Absolute(_) => Targets::Any,
@@ -220,7 +225,7 @@ impl Objective {
         }
     }
 
-    /// Scores of a row, and trees of a round: one, or one for each class.
+    /// Returns the number of scores per row, which is also the number of trees per round.
     pub fn outputs(self) -> usize {
         match self {
             Objective::Multiclass(Multiclass { classes }) | Objective::Shares(Shares { classes }) => classes as usize,
@@ -228,7 +233,7 @@ impl Objective {
         }
     }
 
-    /// The same as a loss of queries, if it is one; its predictions begin with 0.
+    /// Returns the ranking objective, if this is one. Ranking models have a base score of 0.
     pub fn ranking(self) -> Option<Ranking> {
         match self {
             Objective::Lambdarank(loss) => Some(Ranking::Gain(loss)),
@@ -237,8 +242,10 @@ impl Objective {
         }
     }
 
-    /// The probability of the quantile that predictions begin with and that leaves hold of their rows' residuals, where
-    /// the loss is least there (as LightGBM, not for Huber's); `None`: a mean, and −G / H.
+    /// Returns the quantile that minimizes the loss, for objectives whose base score and leaf values are quantiles.
+    ///
+    /// `None` means that the base score is a mean and leaf values are −G / H. As in LightGBM, that includes the Huber
+    /// loss.
     pub fn quantile(self) -> Option<f64> {
         match self {
             Objective::Quantile(q) => Some(q.probability),
@@ -252,7 +259,7 @@ impl Objective {
 mod tests {
     use super::*;
 
-    /// Derivatives against differences.
+    /// Checks the derivatives against finite differences.
     fn check(row: impl Row, scores: &[f64], target: f64, curvature: bool) {
         const STEP: f64 = 1e-5;
         for &f in scores {
@@ -266,7 +273,7 @@ mod tests {
         }
     }
 
-    /// The same of losses with a score for each class: the loss by the score of `class`.
+    /// Checks the derivatives of a multiclass objective with respect to the score of `class`.
     fn check_class(classes: impl Classes, scores: [f64; 3], class: usize, target: f64, factor: f64) {
         const STEP: f64 = 1e-5;
         let at = |d: f64| {

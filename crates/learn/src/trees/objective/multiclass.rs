@@ -1,4 +1,4 @@
-//! Log loss of many classes: ln Σ e^f_k − f_y, a score for each class.
+//! Multiclass log loss (softmax cross-entropy): ln Σ e^f_k − f_y, with one score per class.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use super::Classes;
 use crate::kernels::LANES;
 use crate::math;
 
-/// ln Σ e^f_k − f_y for a class y. The second derivative p (1 − p) is multiplied by K / (K − 1), as LightGBM does.
+/// ln Σ e^f_k − f_y for the true class y. As in LightGBM, the Hessian p (1 − p) is multiplied by K / (K − 1).
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Multiclass {
     /// Number of classes K.

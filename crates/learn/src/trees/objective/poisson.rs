@@ -1,11 +1,11 @@
-//! Poisson deviance of counts under the log link: e^f − y f.
+//! Poisson deviance with a log link, for counts: e^f − y f.
 
 use serde::{Deserialize, Serialize};
 
 use super::Row;
 use crate::math;
 
-/// e^f − y f. The second derivative is multiplied by e^caution, which keeps early steps small, as LightGBM does.
+/// e^f − y f. As in LightGBM, the Hessian is multiplied by e^caution, which keeps early steps small.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Poisson {
     /// LightGBM's `poisson_max_delta_step`.

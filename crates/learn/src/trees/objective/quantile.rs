@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Row;
 
-/// (1 − p) (f − y) above the target, p (y − f) below.
+/// (1 − p) (f − y) if the score is above the target, and p (y − f) otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Quantile {
-    /// The quantile's probability p.
+    /// The quantile level p.
     pub probability: f64,
 }
 

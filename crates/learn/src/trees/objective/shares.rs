@@ -1,5 +1,6 @@
-//! Squared error of a share for each class: Σ (f_k − [y = k])² / 2. Each class against the rest, which is Gini's
-//! impurity of that class.
+//! Multiclass Brier score: the squared error of class probabilities, Σ (f_k − [y = k])² / 2.
+//!
+//! Each class is fitted one-vs-rest, which is equivalent to minimizing the Gini impurity of that class.
 
 use serde::{Deserialize, Serialize};
 

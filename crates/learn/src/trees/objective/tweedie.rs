@@ -1,4 +1,5 @@
-//! Tweedie deviance with a power between 1 (Poisson) and 2 (gamma), log link: claims that are mostly zero.
+//! Tweedie deviance with a log link and a power between 1 (Poisson) and 2 (gamma). It suits targets that are mostly
+//! zero, such as insurance claims.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +9,7 @@ use crate::math;
 /// −y e^((1 − ρ) f) / (1 − ρ) + e^((2 − ρ) f) / (2 − ρ).
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Tweedie {
-    /// The variance's power ρ, above 1 and below 2.
+    /// The variance power ρ, strictly between 1 and 2.
     pub power: f64,
 }
 

@@ -1,78 +1,81 @@
-//! A tree laid out for contributions: its edges as a walk meets them, with all that depends on no row.
+//! TreeSHAP preprocessing: the edges of a tree in depth-first order, with all terms that do not depend on the row.
 
 use crate::trees::tree::Tree;
 
 use super::quadrature::{Point, rule};
 
-/// The edges of a tree, parents before children.
+/// The edges of a tree, with parents before children.
 pub(super) struct Plan {
-    /// The mean of the leaves, by the shares of the edges to them.
+    /// The expected value of the tree: the mean of its leaf values, weighted by cover.
     pub expected: f64,
-    /// Edges of the longest path.
+    /// The number of edges on the longest path.
     pub depth: usize,
-    /// Points of the integrals.
+    /// The quadrature points.
     pub points: Vec<Point>,
-    /// In the order in which a walk meets them.
+    /// The edges in depth-first order.
     pub edges: Vec<Edge>,
-    /// For each edge what its points take.
+    /// The factors of each edge at each quadrature point.
     pub factors: Vec<Factors>,
 }
 
-/// The way from a split to one of its children.
+/// The edge from a split to one of its children.
 pub(super) struct Edge {
-    /// The split.
+    /// The index of the split.
     pub split: usize,
-    /// Whether rows that go left take it.
+    /// Whether it leads to the left child.
     pub left: bool,
-    /// Edges from the root, this one within.
+    /// The number of edges from the root, including this one.
     pub depth: usize,
-    /// Depth of the next edge above that the same feature decides; 0: there is none.
+    /// The depth of the nearest ancestor edge on the same feature, or 0 if there is none.
     pub above: usize,
-    /// Value of the leaf where it ends.
+    /// The leaf value, if the edge ends in a leaf.
     pub leaf: Option<f64>,
-    /// Share of the rows at the split that take it.
+    /// The fraction of the split's cover that follows this edge.
     pub share: f64,
-    /// Share of the rows at the root that its feature's edges down to here let pass.
+    /// The product of the cover fractions of this feature's edges, down to and including this one.
     pass: f64,
-    /// The same of the edge above.
+    /// The `zero_fraction` of the previous edge on the same feature.
     pass_above: f64,
 }
 
-/// Of an edge at a point: what the product is multiplied with, and what its feature takes of the leaves below. An edge
-/// takes its feature's place from the one above: it is divided out of the product and gets nothing of these leaves.
+/// The terms of one edge at one quadrature point: the factor for the path product, and the weight with which its
+/// feature is credited for the leaves below.
+///
+/// An edge supersedes the previous edge on the same feature. That edge's factor is divided out, and its weight is
+/// subtracted.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Factors {
-    /// Product, of rows that take the edge and those above.
+    /// The product factor for rows that follow this edge and the earlier edges on its feature.
     pub taken: f64,
-    /// Product, of rows that take those above, but not the edge.
+    /// The product factor for rows that follow the earlier edges on its feature, but not this one.
     pub left_out: f64,
-    /// Weight, of rows that take the edge and those above.
+    /// The weight for rows that follow this edge and the earlier edges on its feature.
     pub taken_weight: f64,
-    /// Weight, of rows that take those above, but not the edge.
+    /// The weight for rows that follow the earlier edges on its feature, but not this one.
     pub left_out_weight: f64,
 }
 
-/// The path to an edge.
+/// The path from the root to the current edge.
 #[derive(Default)]
 struct Path {
     steps: Vec<Step>,
-    /// Depth of the last edge of a feature; 0: it is not on the path.
+    /// For each feature, the depth of its last edge on the path, or 0 if it has none.
     last: Vec<usize>,
 }
 
 struct Step {
     feature: usize,
-    /// `last` of the feature before this edge.
+    /// The feature's entry in `last` before this edge.
     before: usize,
     pass: f64,
-    /// Share of the rows at the root that come here.
+    /// The fraction of the root's cover that reaches this point.
     reach: f64,
-    /// Different features so far.
+    /// The number of distinct features so far.
     features: usize,
 }
 
 impl Plan {
-    /// Lays a sound tree out.
+    /// Preprocesses a validated tree.
     pub fn new(tree: &Tree) -> Self {
         let mut out = Self { expected: 0.0, depth: 0, points: Vec::new(), edges: Vec::new(), factors: Vec::new() };
         let most = tree.feature.iter().max().map_or(0, |&f| f as usize + 1);
@@ -108,7 +111,7 @@ impl Plan {
 }
 
 impl Path {
-    /// Leaves all edges below a depth.
+    /// Removes all edges deeper than `depth`.
     fn back_to(&mut self, depth: usize) {
         while self.steps.len() > depth {
             if let Some(step) = self.steps.pop() {
@@ -117,7 +120,7 @@ impl Path {
         }
     }
 
-    /// Takes an edge from where the path ends.
+    /// Extends the path by one edge.
     fn enter(&mut self, tree: &Tree, split: usize, left: bool, depth: usize) -> Edge {
         let feature = tree.feature[split] as usize;
         let share = share(tree, split, left);
@@ -132,7 +135,7 @@ impl Path {
     }
 }
 
-/// Share of the training rows at a split that go to a child; half of none.
+/// Returns the fraction of a split's cover that goes to one child, or 1/2 if the cover is zero.
 fn share(tree: &Tree, split: usize, left: bool) -> f64 {
     let cover = |child: i32| usize::try_from(child).map_or_else(|_| tree.leaf_cover[!child as usize], |s| tree.cover[s]);
     let (l, r) = (cover(tree.left[split]), cover(tree.right[split]));
@@ -147,7 +150,7 @@ impl Edge {
     fn factors(&self, Point { at, rest, .. }: Point) -> Factors {
         let taken = self.pass * rest + at;
         let taken_weight = (1.0 - self.pass) / taken;
-        // −z / (z · rest), whatever z is.
+        // This is −z / (z · (1 − t)), in which z cancels.
         let left_out_weight = -1.0 / rest;
         if self.above == 0 {
             return Factors { taken, left_out: self.pass * rest, taken_weight, left_out_weight };

@@ -1,22 +1,23 @@
-//! Integrals over [0, 1] by Gauss and Legendre: n points are exact for polynomials up to degree 2n − 1.
+//! Gauss-Legendre quadrature on [0, 1]. A rule with n points is exact for polynomials up to degree 2n − 1.
 
 use crate::math::cos;
 
-/// A point of a rule.
+/// A quadrature node and its weight.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Point {
-    /// Where it is.
+    /// The position t.
     pub at: f64,
-    /// 1 − `at`, without cancellation.
+    /// 1 − t, computed without cancellation.
     pub rest: f64,
-    /// What it counts for.
+    /// The quadrature weight.
     pub weight: f64,
 }
 
-/// Newton's steps: from the start below each doubles the correct digits, of which there are three or more.
+/// The number of Newton iterations. The initial estimate has at least three correct digits, and each iteration doubles
+/// that.
 const STEPS: usize = 6;
 
-/// The rule of `count` points, from the last to the first.
+/// Returns the rule with `count` points, in descending order of position.
 pub(super) fn rule(count: usize) -> Vec<Point> {
     let n = count as f64;
     let point = |i: usize| {
@@ -34,7 +35,7 @@ pub(super) fn rule(count: usize) -> Vec<Point> {
     (0..count).map(point).collect()
 }
 
-/// The Legendre polynomials of degree `count` and of one less.
+/// Evaluates the Legendre polynomials of degrees `count` and `count - 1` at `x`.
 fn legendre(count: usize, x: f64) -> [f64; 2] {
     let (mut own, mut before) = (1.0, 0.0);
     for k in 0..count {

@@ -1,4 +1,5 @@
-//! Rows that walk all edges of a tree side by side: what a feature contributes to the score of each.
+//! TreeSHAP kernel: a SIMD traversal of all edges of a tree, which accumulates each feature's contribution for a block
+//! of rows.
 
 use crate::kernels::level::Kernel;
 use crate::kernels::{LANES, Vector};
@@ -8,7 +9,7 @@ use crate::trees::tree::Tree;
 use super::Chunk;
 use super::plan::{Edge, Factors, Plan};
 
-/// Adds what a tree contributes to an output of all rows of a chunk.
+/// Adds one tree's SHAP values to one output of all rows of a chunk.
 pub(super) struct Walk<'a> {
     pub plan: &'a Plan,
     pub tree: &'a Tree,
@@ -16,16 +17,16 @@ pub(super) struct Walk<'a> {
     pub output: usize,
 }
 
-/// What is known on the path to an edge, by depth.
+/// The traversal state along the current path, indexed by depth.
 struct Path {
     points: usize,
-    /// The edge at a depth.
+    /// The index of the edge at each depth.
     edges: Vec<usize>,
-    /// 1 for rows that take the edge and all edges above of its feature, else 0.
+    /// 1 for rows that follow the edge and all earlier edges on its feature, and 0 otherwise.
     taken: Vec<[f64; LANES]>,
-    /// Products down to here, by point.
+    /// The path product at each quadrature point.
     products: Vec<[f64; LANES]>,
-    /// Sums of the leaves below, by point.
+    /// The sum over the leaves below at each quadrature point.
     sums: Vec<[f64; LANES]>,
 }
 
@@ -60,7 +61,7 @@ impl Kernel for Walk<'_> {
     }
 }
 
-/// 1 for rows that go left at a split, else 0.
+/// Writes 1 for rows that go left at a split, and 0 for the others.
 #[inline(always)]
 fn decide(tree: &Tree, split: usize, values: &[u32; LANES], out: &mut [f64; LANES]) {
     if tree.categorical[split] {
@@ -93,7 +94,7 @@ impl Path {
         }
     }
 
-    /// Takes products down an edge; at a leaf they become its sums.
+    /// Propagates the path products down an edge. At a leaf, it multiplies them by the leaf value to start the sums.
     #[inline(always)]
     fn enter<V: Vector>(&mut self, edge: &Edge, factors: &[Factors], left: &[f64; LANES]) {
         let (points, depth) = (self.points, edge.depth);
@@ -110,7 +111,8 @@ impl Path {
             let (taken, above) = (V::load(taken, part), V::load(&above, part));
             for q in 0..points {
                 let (yes, no) = (V::splat(factors[q].taken), V::splat(factors[q].left_out));
-                // Rows that left the path of the feature above have its share in the product already.
+                // For rows that already left the path at an earlier edge on this feature, only the cover fraction
+                // applies.
                 let no = V::if_less(half, above, no, share);
                 let product = V::load(&before[q], part).times(V::if_less(half, taken, yes, no));
                 product.store(&mut own[q], part);
@@ -119,7 +121,7 @@ impl Path {
         }
     }
 
-    /// Takes sums up an edge, and gives its feature what is its own of them.
+    /// Propagates the leaf sums up an edge, and credits the edge's feature with its share of them.
     #[inline(always)]
     fn leave<V: Vector>(&mut self, depth: usize, plan: &Plan, tree: &Tree, out: &mut [[f64; LANES]]) {
         let (points, e) = (self.points, self.edges[depth]);

@@ -1,5 +1,5 @@
-//! Boosting and forests over sparse features. This algorithm has its own steps for the bin sample and for histograms, and
-//! leaves all other steps to [`Boosting`]. The coordinator merges the histograms and searches the splits.
+//! Boosting and forests over sparse features. This algorithm has its own steps for the bin sample and for histograms,
+//! and delegates all other steps to [`TreeBoosting`]. The coordinator merges the histograms and searches the splits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,10 +21,10 @@ use super::search::NodeSearch;
 
 /// The estimated number of cells at which a step takes no further nodes.
 const STEP_CELLS: u64 = 1 << 20;
-/// The largest number of cells that the coordinator keeps for histogram subtraction.
+/// The maximum number of cells that the coordinator caches for histogram subtraction.
 const CACHED_CELLS: u64 = 1 << 22;
 
-/// Returns the program that fits these trees to dense or sparse features.
+/// Returns the distributed algorithm that fits these trees to dense or sparse features.
 pub(crate) fn create_program(boosting: Boosting) -> Box<dyn Program> {
     if boosting.schema.is_sparse() { Box::new(Erased(SparseBoosting(boosting))) } else { Box::new(Erased(boosting)) }
 }
@@ -50,7 +50,7 @@ enum SparsePartial {
     Level(Vec<SparseHistogram>),
 }
 
-/// A question of the next step.
+/// A node query of the next step.
 struct PlannedQuestion {
     question: Question,
     /// The number of its leading nodes whose histograms the workers build.
@@ -87,7 +87,7 @@ impl Merge for SparsePartial {
 }
 
 impl SparseBoosting {
-    /// Returns the questions of the next step for the leading trees of a batch. The limits never change a tree.
+    /// Returns the node queries of the next step for the leading trees of a batch. The limits never change a tree.
     fn plan_step(&self, state: &SparseState, batch: &Batch) -> Vec<Vec<PlannedQuestion>> {
         let (rows, entries) = state.boosting.survey.as_ref().map_or((0, 0), |survey| (survey.rows, count_entries(survey)));
         let columns = state.boosting.begin.as_ref().and_then(|begin| begin.bins.sparse.as_ref());
@@ -118,7 +118,7 @@ impl SparseBoosting {
         plan
     }
 
-    /// Searches the splits of the nodes in a step, and lets their trees grow.
+    /// Searches the splits of the nodes in a step, and grows their trees.
     fn take_histograms(&self, state: &mut SparseState, histograms: Vec<SparseHistogram>) -> Result<Progress, LearnError> {
         let plan = self.plan_step(state, state.boosting.growing.as_ref().ok_or_else(unexpected_partial)?);
         if plan.iter().flatten().map(|planned| planned.built).sum::<usize>() != histograms.len() {

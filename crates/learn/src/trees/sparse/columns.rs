@@ -11,15 +11,16 @@ use crate::trees::params::Settings;
 use crate::trees::sample::{self, Keys, SAMPLE, chosen};
 use crate::trees::survey::Survey;
 
-/// The number of entries that the sample aims at. It also bounds the number of bins of all slots together.
+/// The target number of sampled entries. It also bounds the total number of bins.
 const SAMPLE_ENTRIES: u64 = 1 << 22;
 
-/// The slots that have bins. A slot whose sampled values are all equal has none, because it cannot be split.
+/// The sparse features that have bins. A feature whose sampled values are all equal has none, because it cannot be
+/// split.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct SparseColumns {
-    /// The slot of each column of bins, in ascending order.
+    /// The feature index of each bin column, in ascending order.
     pub slots: Vec<u32>,
-    /// The number of slots in the schema.
+    /// The total number of sparse features in the schema.
     pub width: u32,
     /// The number of bins of all columns.
     pub bin_count: u64,
@@ -29,7 +30,7 @@ pub struct SparseColumns {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct EntrySample {
     rows: u64,
-    /// Each key has a slot in its upper half and the key of a value in its lower half.
+    /// Each key has a feature index in its upper half and the key of a value in its lower half.
     entries: Keys,
 }
 
@@ -38,7 +39,8 @@ pub(super) fn count_entries(survey: &Survey) -> u64 {
     survey.slots.iter().flatten().sum()
 }
 
-/// Returns the threshold of [`chosen`] that keeps both the rows and the entries of the sample within their limits.
+/// Returns the threshold for [`sample_rows`] that keeps both the rows and the entries of the sample within their
+/// limits.
 pub(super) fn sample_threshold(survey: &Survey) -> Option<u64> {
     sample::threshold(survey.rows.max(count_entries(survey).div_ceil(SAMPLE_ENTRIES / SAMPLE)))
 }
@@ -73,7 +75,7 @@ impl EntrySample {
         self.entries.merge(other.entries);
     }
 
-    /// Computes the bins that dense columns with the same values have.
+    /// Computes the same bins that dense columns with these values would get.
     pub(super) fn into_bins(self, settings: &Settings, width: u32) -> Bins {
         let least_rows = if settings.regularization.min_samples_leaf as usize >= ROWS { ROWS } else { 1 };
         let (mut features, mut columns) = (Vec::new(), SparseColumns { width, ..SparseColumns::default() });

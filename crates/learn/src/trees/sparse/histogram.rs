@@ -1,4 +1,4 @@
-//! Sparse histograms: the totals of a node, and a sorted list of its nonzero cells outside the bins of zero.
+//! Sparse histograms: the totals of a node, and a sorted list of its nonzero cells outside the zero bins.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ pub struct SparseCell {
     pub id: u32,
     /// The class of the rows.
     pub class: u32,
-    /// The sums of their rounded gradients and hessians.
+    /// The sums of their quantized gradients and Hessians.
     pub sums: Pair,
 }
 
@@ -34,7 +34,7 @@ impl SparseCell {
         self.id as u8
     }
 
-    /// Whether both sums are 0, which is the same as having no cell.
+    /// Returns whether both sums are 0, which is equivalent to an absent cell.
     pub fn is_zero(&self) -> bool {
         self.sums == [0; 2]
     }
@@ -113,7 +113,8 @@ impl SparseHistogram {
         &rest[..rest.iter().take_while(|cell| cell.column() == column).count()]
     }
 
-    /// Calls `visit` with the bin, class and weight of each cell of a column that has a weight, including the bin of zero.
+    /// Calls `visit` with the bin, class and weight of each cell of a column that has a positive weight, including the
+    /// zero bin.
     pub fn for_each_weight(&self, bins: &Bins, column: u32, mut visit: impl FnMut(u8, u32, u64)) {
         let mut rest: Vec<i64> = self.totals.iter().map(|total| total[1]).collect();
         for cell in self.column(column).iter().filter(|cell| cell.sums[1] > 0) {
@@ -158,7 +159,8 @@ impl SparseHistogram {
                     add_pair(&mut own.sums, negate_pair(cell.sums));
                     self.emptied += usize::from(own.is_zero());
                 }
-                // The gradients of rows without hessians have cancelled out in this histogram.
+                // The cell was removed from this histogram because its gradients canceled out and its Hessians were
+                // zero.
                 None => absent.push(SparseCell { sums: negate_pair(cell.sums), ..*cell }),
             }
         }

@@ -12,7 +12,7 @@ use super::histogram::{SparseCell, SparseHistogram, add_pair};
 /// A node with more than one in this many of the shard's entries is summed by a scan of all entries, which needs no sort.
 const SCAN_RATIO: usize = 12;
 
-/// The entries of a shard that are not in the bin of zero. A cell id is `column << 8 | bin`.
+/// The entries of a shard that are not in the zero bin. A cell ID is `column << 8 | bin`.
 #[derive(Debug)]
 pub(in crate::trees) struct SparseBins {
     /// `cell id << 16 | row` for every entry, in ascending order.
@@ -31,7 +31,7 @@ fn row_of(entry: u64) -> usize {
 }
 
 impl SparseBins {
-    /// Bins the rows of a design.
+    /// Bins the rows of a design matrix.
     pub fn new(design: &Design<'_>, bins: &Bins, columns: &SparseColumns) -> Self {
         let mut entries = Vec::new();
         for row in 0..design.rows {
@@ -95,7 +95,8 @@ impl SparseBins {
         }
     }
 
-    /// Sums the rounded gradients of a node's rows, separately for each of `classes` classes. A repeated row counts each time.
+    /// Sums the quantized gradients of a node's rows, separately for each of `classes` classes. A repeated row counts
+    /// each time.
     pub fn build_histogram(
         &self,
         rows: &[u16],

@@ -1,4 +1,5 @@
-//! Prediction with trees over sparse features. A few rows at a time are expanded into the slots that the trees use.
+//! Prediction with trees over sparse features. A few rows at a time are expanded to dense form, limited to the features
+//! that the trees use.
 
 use std::ops::Range;
 
@@ -9,10 +10,10 @@ use crate::trees::model::TreeModel;
 use crate::trees::objective::Link;
 use crate::trees::tree::Tree;
 
-/// A split, with its children numbered as in [`Tree`].
+/// A split, with its children numbered as in [`DecisionTree`].
 struct SplitNode {
     threshold: f64,
-    /// The position of its slot among the used ones.
+    /// The position of its feature in `SparseScorer::slots`.
     column: u32,
     missing_left: bool,
     /// The right and the left child.
@@ -24,14 +25,14 @@ pub(in crate::trees) struct SparseScorer {
     schema: Schema,
     base: Vec<f64>,
     link: Link,
-    /// The slots that any split uses, in ascending order.
+    /// The feature indices that any split uses, in ascending order.
     slots: Vec<u32>,
     /// The splits and the leaf values of each tree.
     trees: Vec<(Vec<SplitNode>, Vec<f64>)>,
 }
 
 impl SparseScorer {
-    /// Opens the first `trees` trees of a model that was checked against the schema.
+    /// Prepares the first `trees` trees of a model that was checked against the schema.
     pub fn new(model: &TreeModel, schema: &Schema, trees: usize) -> Self {
         let trees = &model.trees[..trees.min(model.trees.len())];
         let mut slots: Vec<u32> = trees.iter().flat_map(|tree| tree.feature.iter().copied()).collect();
@@ -50,7 +51,7 @@ impl SparseScorer {
         Self { schema: schema.clone(), base: model.base.clone(), link: model.link, slots, trees }
     }
 
-    /// Returns the leaf of each row in each tree, row after row.
+    /// Returns the leaf index of each row in each tree, in row-major order.
     pub fn leaves(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<u32> {
         let mut out = vec![0; rows.len() * self.trees.len()];
         self.traverse(shard, rows, |row, tree, leaf| out[row * self.trees.len() + tree] = leaf as u32);
@@ -59,7 +60,7 @@ impl SparseScorer {
 
     /// Calls `visit` with a row, counted from the start of the range, a tree and the row's leaf. Each row sees the trees in order.
     fn traverse(&self, shard: &EncodedShard, rows: Range<usize>, mut visit: impl FnMut(usize, usize, usize)) {
-        let design = Design::new(&self.schema, shard, rows).unwrap_or_else(|e| panic!("encoded for another model: {e}"));
+        let design = Design::new(&self.schema, shard, rows).unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
         let (mut block, mut filled) = (vec![[0.0_f32; LANES]; self.slots.len()], Vec::new());
         for first in (0..design.rows).step_by(LANES) {
             let lanes = LANES.min(design.rows - first);

@@ -1,7 +1,7 @@
-//! Column sampling for sparse features: `colsample_bytree` and `colsample_bynode` without a pass over all slots.
+//! Column sampling for sparse features: `colsample_bytree` and `colsample_bynode` without a pass over all features.
 //!
-//! A sample is the beginning of a pseudorandom permutation. The permutation can be evaluated in both directions, so a large
-//! node can list its few sampled slots, and a small node can test its few stored slots, with the same result.
+//! A sample is a prefix of a pseudorandom permutation. The permutation can be evaluated in both directions, so a large
+//! node can list its few sampled features, and a small node can test its few stored features, with the same result.
 
 use crate::philox::Stream;
 use crate::trees::params::Settings;
@@ -68,7 +68,7 @@ impl Subset {
     }
 }
 
-/// The slots that a node samples from those of its tree.
+/// The features that a node samples from those of its tree.
 pub(super) struct SlotSample {
     tree: Subset,
     node: Subset,
@@ -82,18 +82,18 @@ impl SlotSample {
         Self { tree: of_tree, node: of_node }
     }
 
-    /// Returns the number of sampled slots.
+    /// Returns the number of sampled features.
     pub fn count(&self) -> u32 {
         self.node.count
     }
 
-    /// Returns the sampled slots in the order of the draw.
+    /// Returns the sampled feature indices in sampling order.
     pub fn slots(&self) -> impl Iterator<Item = u32> {
         (0..self.node.count).map(|rank| self.tree.value(self.node.value(rank)))
     }
 
-    /// Returns the position of a slot in the node's draw, which is below `count` for sampled slots, or `None` if the tree does
-    /// not use the slot.
+    /// Returns the position of a feature in the node's sampling order, which is below `count` for sampled features.
+    /// Returns `None` if the tree does not use the feature.
     pub fn rank(&self, slot: u32) -> Option<u32> {
         let position = self.tree.position(slot);
         (position < self.tree.count).then(|| self.node.position(position))

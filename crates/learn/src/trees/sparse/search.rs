@@ -1,4 +1,4 @@
-//! The search for the best split of a node in its sparse histogram.
+//! Split search in a node's sparse histogram.
 
 use crate::trees::bins::FeatureBins;
 use crate::trees::classes;
@@ -11,10 +11,10 @@ use super::columns::{SparseColumns, find_bin};
 use super::histogram::{SparseCell, SparseHistogram, add_pair, negate_pair};
 use super::sampling::SlotSample;
 
-/// Looking up a sampled slot costs about as much as passing over this many cells.
+/// Looking up a sampled feature costs about as much as scanning this many cells.
 const LOOKUP_CELLS: usize = 4;
 
-/// The search in one node.
+/// The split search for one node.
 pub(super) struct NodeSearch<'a> {
     rules: Rules<'a>,
     columns: &'a SparseColumns,
@@ -56,8 +56,8 @@ impl<'a> NodeSearch<'a> {
         self.columns.slots[column as usize]
     }
 
-    /// Searches the sampled columns. If they have no split and `may_continue` holds, a forest tries the other columns in the
-    /// order of the draw, as it does with dense features. `find` receives the cells of each column, in ascending order.
+    /// Searches the sampled columns. If they have no split and `may_continue` holds, a forest tries the other columns
+    /// in sampling order, as it does with dense features. `find` receives the cells of each column, in ascending order.
     fn search_sampled(
         &self,
         histogram: &SparseHistogram,
@@ -89,7 +89,7 @@ impl<'a> NodeSearch<'a> {
         others.into_iter().find_map(|(_, cells)| find(&[cells]))
     }
 
-    /// Returns the best split of some columns. Of equal ones it takes the lowest lot, and then the first column.
+    /// Returns the best split among `candidates`. Ties go to the lowest tie-breaker key, and then to the first column.
     fn find_best(&self, sides: &Sides, candidates: &[&[SparseCell]]) -> Option<Candidate> {
         let (mut best, mut bins): (Option<Candidate>, Vec<(u8, Pair)>) = (None, Vec::new());
         for cells in candidates {

@@ -9,7 +9,7 @@ use sheaf_job::features::Type;
 use crate::foreign::ImportError;
 use crate::foreign::categories::CategoryList;
 
-/// What the file says about the training values of a column.
+/// Statistics about a column's training values, as recorded in the file.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ColumnFacts {
     /// Whether LightGBM treated the column as categorical.
@@ -70,8 +70,8 @@ pub fn assign_lists(
         let more = if lists[list].names.len() > first.len() { ",…" } else { "" };
         let categories = format!("{}{more}", first.join(","));
         ImportError::new(
-            format!("the file does not say which column has the pandas categories {categories}"),
-            format!("name it with `--categories COLUMN={categories}`; in Python, pass some training rows as `rows=`"),
+            format!("the file does not specify which column has the pandas categories {categories}"),
+            format!("specify it with `--categories COLUMN={categories}`; in Python, pass some training rows as `rows=`"),
         )
     };
     if lists.len() > facts.len() {
@@ -121,7 +121,8 @@ fn cheapest(
     cost: &dyn Fn(usize, usize) -> Option<i64>,
     prefers_later: bool,
 ) -> Result<Vec<usize>, usize> {
-    // `best[offset]` is the lowest cost of the lists so far if the last one is at most `offset` columns behind its earliest.
+    // `best[offset]` is the lowest cost of the lists so far if the last one is at most `offset` columns after its
+    // earliest possible column.
     let mut best: Vec<Option<i64>> = vec![Some(0); width];
     let mut is_chosen = vec![false; lists * width];
     for list in 0..lists {

@@ -1,4 +1,4 @@
-//! Constants and parameters of an ONNX graph.
+//! Accessors for the constant tensors and node attributes of an ONNX graph.
 
 use crate::onnx::proto::{AttributeProto, TensorProto, element};
 
@@ -7,14 +7,14 @@ use super::ImportError;
 /// A tensor whose values are known.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Constant {
-    /// Numbers, the tensor's shape, and whether they are f32 numbers.
+    /// The values, the shape, and whether the element type is f32.
     Numbers(Vec<f64>, Vec<i64>, bool),
-    /// Texts.
+    /// A tensor of strings.
     Texts(Vec<String>),
 }
 
 impl Constant {
-    /// The values of a tensor.
+    /// Decodes the values of a tensor.
     pub fn of(tensor: &TensorProto) -> Result<Self, ImportError> {
         let raw = tensor.raw_data.as_deref().unwrap_or_default();
         let numbers = match tensor.data_type {
@@ -26,13 +26,13 @@ impl Constant {
             element::FLOAT => tensor.float_data.iter().map(|x| f64::from(*x)).collect(),
             element::DOUBLE => tensor.double_data.clone(),
             element::INT64 => tensor.int64_data.iter().map(|x| *x as f64).collect(),
-            // What no operation that is read here asks for.
+            // No supported operator reads the other element types.
             _ => Vec::new(),
         };
         Ok(Constant::Numbers(numbers, tensor.dims.clone(), tensor.data_type == element::FLOAT))
     }
 
-    /// The numbers; none of texts.
+    /// Returns the values of a numeric tensor, or an empty slice for a string tensor.
     pub fn numbers(&self) -> &[f64] {
         match self {
             Constant::Numbers(numbers, ..) => numbers,
@@ -49,7 +49,7 @@ fn texts(all: &[Vec<u8>]) -> Vec<String> {
     all.iter().map(|text| String::from_utf8_lossy(text).into_owned()).collect()
 }
 
-/// The parameters of a node.
+/// The attributes of a node.
 pub struct Attributes<'a>(pub &'a [AttributeProto]);
 
 impl Attributes<'_> {
@@ -57,28 +57,30 @@ impl Attributes<'_> {
         self.0.iter().find(|attribute| attribute.name == name)
     }
 
-    /// A whole number.
+    /// Returns an integer attribute, or `default` if it is missing.
     pub fn int(&self, name: &str, default: i64) -> i64 {
         self.find(name).and_then(|attribute| attribute.i).unwrap_or(default)
     }
 
-    /// A number.
+    /// Returns a float attribute.
     pub fn float(&self, name: &str) -> Option<f64> {
         self.find(name)?.f.map(f64::from)
     }
 
-    /// A text.
+    /// Returns a string attribute, or an empty string if it is missing.
     pub fn text(&self, name: &str) -> String {
         let bytes = self.find(name).and_then(|attribute| attribute.s.as_deref());
         String::from_utf8_lossy(bytes.unwrap_or_default()).into_owned()
     }
 
-    /// Whole numbers.
+    /// Returns an attribute that is a list of integers.
     pub fn ints(&self, name: &str) -> &[i64] {
         self.find(name).map_or(&[], |attribute| &attribute.ints)
     }
 
-    /// Numbers; f64 ones stand in a tensor of their own. Also whether they are f32 numbers.
+    /// Returns an attribute that is a list of floats, and whether they are f32.
+    ///
+    /// ONNX stores f64 values in a separate attribute with the suffix `_as_tensor`.
     pub fn numbers(&self, name: &str) -> Result<(Vec<f64>, bool), ImportError> {
         if let Some(tensor) = self.find(&format!("{name}_as_tensor")).and_then(|attribute| attribute.t.as_ref()) {
             return Ok((Constant::of(tensor)?.numbers().to_vec(), tensor.data_type == element::FLOAT));
@@ -87,18 +89,19 @@ impl Attributes<'_> {
         Ok((own.iter().map(|x| f64::from(*x)).collect(), true))
     }
 
-    /// Texts.
+    /// Returns an attribute that is a list of strings.
     pub fn texts(&self, name: &str) -> Vec<String> {
         self.find(name).map_or_else(Vec::new, |attribute| texts(&attribute.strings))
     }
 
-    /// Names of classes: texts or numbers.
+    /// Returns class or category labels from the string attribute `names`, or else from the integer attribute
+    /// `numbers`.
     pub fn classes(&self, names: &str, numbers: &str) -> Vec<String> {
         let texts = self.texts(names);
         if texts.is_empty() { self.ints(numbers).iter().map(i64::to_string).collect() } else { texts }
     }
 
-    /// What a node `Constant` holds.
+    /// Returns the value of a `Constant` node.
     pub fn constant(&self) -> Result<Constant, ImportError> {
         match self.0 {
             [AttributeProto { t: Some(tensor), .. }] => Constant::of(tensor),

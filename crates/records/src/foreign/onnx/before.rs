@@ -31,7 +31,7 @@ pub fn step(
         ("Concat" | "FeatureVectorizer", inputs) => {
             for input in inputs {
                 let Value::Columns(columns) = input else {
-                    return Err(refused(node, "joins columns and constants, which has no meaning here"));
+                    return Err(refused(node, "concatenates columns with constants, which is not supported"));
                 };
                 columns.iter().cloned().try_for_each(&mut push)?;
             }
@@ -57,7 +57,7 @@ pub fn step(
         ("Imputer", [Value::Columns(columns)]) => {
             // Without this attribute the operator replaces 0.
             if !attributes.float("replaced_value_float").is_some_and(f64::is_nan) {
-                return Err(refused(node, "replaces values that are there"));
+                return Err(refused(node, "replaces values other than NaN, which is not supported"));
             }
             let values = broadcast(&attributes.numbers("imputed_value_floats")?.0, columns.len())?;
             change_all(columns, &|j| Change::Fill(float(values[j])))?;
@@ -85,7 +85,7 @@ pub fn step(
             let table = read_label_encoder(node, attributes)?;
             change_all(columns, &|_| table.clone())?;
         }
-        _ => return Err(refused(node, "has no meaning here")),
+        _ => return Err(refused(node, "is not supported")),
     }
     Ok(Value::Columns(out.into()))
 }
@@ -101,7 +101,7 @@ fn read_label_encoder(node: &NodeProto, attributes: &Attributes<'_>) -> Result<C
         codes => (codes.iter().map(|code| *code as f64).collect(), attributes.int("default_int64", -1) as f64),
     };
     if codes.len() != names.len() || names.is_empty() {
-        return Err(refused(node, "gives texts, which has no meaning here"));
+        return Err(refused(node, "outputs strings, which is not supported"));
     }
     let present = |number: f64| (!number.is_nan()).then_some(number);
     let missing = float_keys.iter().zip(&codes).find(|(key, _)| key.is_nan()).and_then(|(_, code)| present(*code));
@@ -110,7 +110,7 @@ fn read_label_encoder(node: &NodeProto, attributes: &Attributes<'_>) -> Result<C
     Ok(Change::Table { numbers, unseen: present(unseen), missing, strict: false })
 }
 
-/// Returns a number for each column, from one for all or one for each.
+/// Expands a scalar to one value per column, or checks that there already is one value per column.
 fn broadcast(numbers: &[f64], columns: usize) -> Result<Vec<f64>, ImportError> {
     match numbers {
         [all] => Ok(vec![*all; columns]),

@@ -1,4 +1,4 @@
-//! Linear models: as operators of their own, or as a product with a matrix.
+//! Imports linear models from the ONNX operators `LinearRegressor`, `LinearClassifier`, `MatMul` and `Gemm`.
 
 use std::rc::Rc;
 
@@ -12,7 +12,7 @@ use crate::onnx::proto::NodeProto;
 use super::attributes::{Attributes, Constant};
 use super::{Part, Scores, Value, refused, width_mismatch};
 
-/// `LinearRegressor` and `LinearClassifier`: a row of coefficients for each output or class.
+/// Reads a `LinearRegressor` or `LinearClassifier` node, which has one row of coefficients per output or class.
 pub fn operator(node: &NodeProto, attributes: &Attributes<'_>, columns: &Rc<[Column]>) -> Result<Vec<Value>, ImportError> {
     let (all, mut intercepts) = (attributes.numbers("coefficients")?.0, attributes.numbers("intercepts")?.0);
     let classes = attributes.classes("classlabels_strings", "classlabels_ints");
@@ -26,10 +26,11 @@ pub fn operator(node: &NodeProto, attributes: &Attributes<'_>, columns: &Rc<[Col
         "" | "NONE" => Link::Identity,
         "LOGISTIC" => Link::Logistic,
         "SOFTMAX" => Link::Softmax,
-        _ => return Err(refused(node, "transforms its scores in a way that has no meaning here")),
+        _ => return Err(refused(node, "has an unsupported `post_transform`")),
     };
     if classes.len() == 2 {
-        // Of two classes each has its own function. Of two exponentials only the difference counts.
+        // A binary classifier has one linear function per class. A softmax over two scores equals the sigmoid of their
+        // difference. Otherwise only the positive class's function is needed.
         if let (Link::Softmax, [other, own]) = (link, coefficients.as_slice()) {
             coefficients = vec![own.iter().zip(other).map(|(own, other)| own - other).collect()];
             intercepts = vec![intercepts[1] - intercepts[0]];
@@ -46,7 +47,7 @@ pub fn operator(node: &NodeProto, attributes: &Attributes<'_>, columns: &Rc<[Col
     })
 }
 
-/// Columns times a matrix: a function for each of its columns.
+/// Reads a `MatMul` or `Gemm` node. Each column of the weight matrix is one linear function.
 pub fn product(
     node: &NodeProto,
     attributes: &Attributes<'_>,
@@ -54,7 +55,7 @@ pub fn product(
     weights: &Constant,
     rest: &[Value],
 ) -> Result<Vec<Value>, ImportError> {
-    let Constant::Numbers(weights, shape, _) = weights else { return Err(refused(node, "multiplies texts")) };
+    let Constant::Numbers(weights, shape, _) = weights else { return Err(refused(node, "has a string tensor as its weights")) };
     let is_turned = attributes.int("transB", 0) != 0;
     let outputs = weights.len() / columns.len().max(1);
     if weights.len() != outputs * columns.len()
@@ -63,7 +64,7 @@ pub fn product(
         || attributes.int("transA", 0) != 0
         || ["alpha", "beta"].iter().any(|factor| attributes.float(factor).is_some_and(|factor| factor != 1.0))
     {
-        return Err(refused(node, "is no product of the columns with a matrix"));
+        return Err(refused(node, "is not a plain product of the input columns and a weight matrix"));
     }
     check_output_count(outputs)?;
     let at = |j: usize, output: usize| if is_turned { output * columns.len() + j } else { j * outputs + output };

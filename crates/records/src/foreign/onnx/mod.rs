@@ -1,6 +1,8 @@
-//! Models in ONNX form, as skl2onnx and onnxmltools write them: trees and linear models, with what a pipeline does to its columns
-//! first. The graph is followed node by node, with columns or scores in place of tensors. A node that has no meaning here is
-//! refused by its name, so that nothing is left out in silence.
+//! Imports ONNX models as skl2onnx and onnxmltools write them: tree ensembles and linear models, with their
+//! preprocessing.
+//!
+//! The graph is interpreted symbolically, node by node, with feature columns or model scores in place of tensors. An
+//! unsupported operator is rejected by name, so that no part of the graph is silently dropped.
 
 mod attributes;
 mod before;
@@ -24,28 +26,28 @@ use super::{Format, ImportError, Said, Trained};
 use crate::onnx::proto::{ModelProto, NodeProto, Size, ValueInfoProto, element};
 use attributes::{Attributes, Constant};
 
-/// A message of protobuf that begins with a small number, the version of the format.
+/// An ONNX file is a protobuf message whose first field is the IR version, a small integer.
 pub const FILE: Format = Format { name: "`.onnx`", is: |bytes| matches!(bytes, [0x08, 1..=64, ..]), read };
 
-/// What stands for a tensor. Copies share their content.
+/// The symbolic value of a tensor. Clones share their content.
 #[derive(Clone)]
 enum Value {
-    /// Features side by side.
+    /// A matrix of feature columns.
     Columns(Rc<[Column]>),
-    /// What the model says of a row.
+    /// The output of the model.
     Scores(Box<Scores>),
-    /// The likeliest class, or what is said beside the scores.
+    /// An output that is derived from the scores and can be ignored, such as the predicted label.
     Beside,
     Constant(Rc<Constant>),
 }
 
-/// A model with what was done to its scores so far.
+/// A model, with the transformations that have been applied to its scores so far.
 #[derive(Clone)]
 struct Scores {
     columns: Rc<[Column]>,
     part: Part,
     link: Link,
-    /// Names of the classes, if there are any.
+    /// The class labels, which are empty for a regression model.
     classes: Rc<[String]>,
 }
 
@@ -57,12 +59,12 @@ enum Part {
 
 fn refused(node: &NodeProto, why: &str) -> ImportError {
     ImportError::new(
-        format!("the operation `{}` {why}", node.op_type),
-        "trees and linear models can be imported, behind scalers, imputers and encoders; prepare rows by SQL, and import the model alone",
+        format!("the ONNX operator `{}` {why}", node.op_type),
+        "only tree ensembles and linear models can be imported, optionally after scalers, imputers and encoders; do other preprocessing in SQL and import only the model",
     )
 }
 
-/// Returns the error for a node that expects another number of columns than the graph gives it.
+/// Returns the error for a node that expects a different number of columns than the graph provides.
 fn width_mismatch(expectation: String, columns: usize) -> ImportError {
     ImportError::new(
         format!("{expectation}, but the graph gives it {columns} columns"),
@@ -90,7 +92,7 @@ fn read(bytes: &[u8], said: &Said) -> Result<Trained, ImportError> {
         _ => None,
     });
     let Some(scores) = last_scores else {
-        return Err(ImportError::new("the file gives no predictions of trees or of a linear model", "import the model itself"));
+        return Err(ImportError::new("no output of the graph is the prediction of a tree ensemble or linear model", "export the graph with its final estimator"));
     };
     let library = [file.producer_name.as_str(), file.producer_version.as_str()].join(" ");
     scores.trained(format!("ONNX ({})", library.trim()), names)
@@ -107,7 +109,7 @@ fn bind_inputs(
     let width = |input: &ValueInfoProto| match tensor(input).shape.and_then(|shape| shape.dim.get(1).cloned()).map(|dim| dim.size)
     {
         Some(Some(Size::Value(width))) if width > 0 => width as usize,
-        // Any number of columns: as many as are named.
+        // The width is dynamic, so use the number of columns that the user named.
         Some(_) if inputs.len() == 1 && !said.columns.is_empty() => said.columns.len(),
         _ => 1,
     };
@@ -119,8 +121,8 @@ fn bind_inputs(
     let count = check_feature_count(widths.iter().fold(0, |sum: usize, width| sum.saturating_add(*width)))?;
     if said.columns.is_empty() && own.len() != count && widths.iter().any(|width| *width > 1) {
         return Err(ImportError::new(
-            format!("the file names none of its {count} columns"),
-            "name them by `--columns FIRST,SECOND…` in the order in which the model was trained on them",
+            format!("the file has no names for its {count} columns"),
+            "specify them with `--columns FIRST,SECOND,...` in the order used for training",
         ));
     }
     let default = match own.len() == count {
@@ -143,10 +145,10 @@ fn bind_inputs(
     Ok(all_names)
 }
 
-/// What a node gives, output after output.
+/// Evaluates a node symbolically and returns its outputs in order.
 fn step(node: &NodeProto, values: &HashMap<String, Value>, budget: &mut MemoryBudget) -> Result<Vec<Value>, ImportError> {
     let inputs = node.input.iter().filter(|name| !name.is_empty()).map(|name| {
-        let missing = || ImportError::damaged(format!("`{name}` is read before it is there"));
+        let missing = || ImportError::damaged(format!("tensor `{name}` is used before it is defined"));
         let value = values.get(name).ok_or_else(missing)?;
         budget.reserve(1, value.estimate_use_bytes())?;
         Ok(value.clone())
@@ -180,7 +182,7 @@ impl Value {
     }
 }
 
-/// What is done to scores.
+/// Evaluates a node that post-processes the model's scores.
 fn after(node: &NodeProto, inputs: &[Value]) -> Result<Vec<Value>, ImportError> {
     let scores = inputs.iter().find_map(|value| match value {
         Value::Scores(scores) => Some(scores.as_ref().clone()),
@@ -192,7 +194,7 @@ fn after(node: &NodeProto, inputs: &[Value]) -> Result<Vec<Value>, ImportError> 
     });
     let linked = |mut scores: Scores, link: Link| {
         if scores.link != Link::Identity {
-            return Err(refused(node, "is applied to predictions, which has no meaning here"));
+            return Err(refused(node, "applies a second link function, which is not supported"));
         }
         scores.link = link;
         Ok(vec![Value::Scores(Box::new(scores))])
@@ -200,7 +202,7 @@ fn after(node: &NodeProto, inputs: &[Value]) -> Result<Vec<Value>, ImportError> 
     let same = |scores: Scores| Ok(vec![Value::Scores(Box::new(scores))]);
     match (node.op_type.as_str(), scores, constant) {
         ("Cast" | "Identity" | "Reshape" | "Flatten" | "Squeeze" | "Unsqueeze" | "ZipMap", Some(scores), _) => same(scores),
-        // Two probabilities side by side: the other one is 1 less this one.
+        // The concatenation of `1 - p` and `p` carries the same information as `p`.
         ("Concat", Some(scores), _) if inputs.iter().any(|value| matches!(value, Value::Beside)) => same(scores),
         ("Normalizer", Some(scores), _) if scores.link == Link::Softmax || scores.outputs() == 1 => same(scores),
         ("Sigmoid", Some(scores), _) if scores.outputs() == 1 => {
@@ -219,7 +221,7 @@ fn after(node: &NodeProto, inputs: &[Value]) -> Result<Vec<Value>, ImportError> 
         ("Sub", Some(scores), Some(_)) if scores.link != Link::Identity => Ok(vec![Value::Beside]),
         ("ArgMax", Some(_), _) => Ok(vec![Value::Beside]),
         (_, None, _) => Ok(vec![Value::Beside; node.output.len()]),
-        _ => Err(refused(node, "follows the model, which has no meaning here")),
+        _ => Err(refused(node, "is not supported after the model")),
     }
 }
 
@@ -236,7 +238,7 @@ impl Scores {
         match numbers {
             [all] => own.iter_mut().for_each(|own| *own += all),
             each if each.len() == own.len() => own.iter_mut().zip(each).for_each(|(own, x)| *own += x),
-            _ => return Err(ImportError::damaged("numbers are added to scores that are not as many")),
+            _ => return Err(ImportError::damaged("the number of added constants does not match the number of scores")),
         }
         Ok(self)
     }
@@ -247,8 +249,8 @@ impl Scores {
             (1, _) => Task::Binary,
             _ if self.classes.is_empty() => {
                 return Err(ImportError::new(
-                    "the model predicts several numbers at once",
-                    "train and import one model for each",
+                    "multi-output regression is not supported",
+                    "train and import one model per target",
                 ));
             }
             _ => Task::Multiclass,
@@ -265,13 +267,13 @@ impl Scores {
                     Model::Softmax(SoftmaxModel { intercepts, coefficients: coefficients.to_vec() })
                 }
                 (_, Link::Log, _) => {
-                    let hint = "train it here (`generalized_linear` models have a log link), or import trees";
-                    return Err(ImportError::new("a linear model with a logarithmic link has no place here", hint));
+                    let hint = "train a `generalized_linear` model in Sheaf, which supports a log link, or import a tree ensemble";
+                    return Err(ImportError::new("linear models with a log link cannot be imported", hint));
                 }
                 _ => {
-                    let hint = "import one that gives probabilities: `LogisticRegression`, or calibrate it";
+                    let hint = "import a classifier that outputs probabilities, such as `LogisticRegression`, or calibrate this one";
                     return Err(ImportError::new(
-                        "the linear model tells classes apart without probabilities that add up to 1",
+                        "the linear classifier does not output probabilities that sum to 1",
                         hint,
                     ));
                 }

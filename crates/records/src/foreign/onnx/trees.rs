@@ -1,4 +1,4 @@
-//! Trees: `TreeEnsembleRegressor` and `TreeEnsembleClassifier` of `ai.onnx.ml`.
+//! Imports tree ensembles from the `ai.onnx.ml` operators `TreeEnsembleRegressor` and `TreeEnsembleClassifier`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
@@ -18,16 +18,17 @@ use super::{Part, Scores, Value, refused, width_mismatch};
 /// The approximate size of a node of an imported tree.
 const NODE_BYTES: usize = 64;
 
-/// A list of whole numbers, as long as there are nodes.
+/// Returns an attribute that is a list of integers, and checks that it has `length` entries.
 fn list<'a>(attributes: &'a Attributes<'_>, name: &str, length: usize) -> Result<&'a [i64], ImportError> {
     let own = attributes.ints(name);
     if own.len() == length {
         Ok(own)
     } else {
-        Err(ImportError::damaged(format!("`{name}` has {} entries, not {length}", own.len())))
+        Err(ImportError::damaged(format!("`{name}` has {} entries, expected {length}", own.len())))
     }
 }
 
+/// Reads a tree ensemble node and returns its outputs.
 pub fn operator(
     node: &NodeProto,
     attributes: &Attributes<'_>,
@@ -50,9 +51,9 @@ pub fn operator(
     let leaf_nodes = list(attributes, &format!("{kind}_nodeids"), weights.len())?;
     let leaf_outputs = list(attributes, &format!("{kind}_ids"), weights.len())?;
     if thresholds.len() != count {
-        return Err(ImportError::damaged("`nodes_values` is not as long as the list of nodes"));
+        return Err(ImportError::damaged("the length of `nodes_values` does not match the number of nodes"));
     }
-    // Two classes: the file has the scores of one, or those of both, of which the second one's are enough.
+    // A binary classifier has the scores of one class or of both. With both, only the second class is needed.
     let of_two = is_classifier && classes.len() == 2;
     let both = of_two && leaf_outputs.contains(&0) && leaf_outputs.contains(&1);
     let outputs = if of_two {
@@ -68,7 +69,7 @@ pub fn operator(
         "" | "NONE" => Link::Identity,
         "LOGISTIC" => Link::Logistic,
         "SOFTMAX" if !of_two => Link::Softmax,
-        _ => return Err(refused(node, "transforms its scores in a way that has no meaning here")),
+        _ => return Err(refused(node, "has an unsupported `post_transform`")),
     };
     let mut values: HashMap<(i64, i64, usize), f64> = HashMap::new();
     let mut outputs_of_tree: HashMap<i64, BTreeSet<usize>> = HashMap::new();
@@ -91,7 +92,7 @@ pub fn operator(
     let average = match attributes.text("aggregate_function").as_str() {
         "" | "SUM" => 1.0,
         "AVERAGE" => 1.0 / roots.len().max(1) as f64,
-        _ => return Err(refused(node, "takes the least or the greatest leaf of its trees, which has no place here")),
+        _ => return Err(refused(node, "aggregates its trees with MIN or MAX, which is not supported")),
     };
     let mut trees = Vec::new();
     for (owner, (root, nodes)) in &roots {
@@ -103,7 +104,7 @@ pub fn operator(
             let of = |at: usize| {
                 let cover = hits.get(at).copied().unwrap_or(0.0);
                 let (yes, no) = (|| child(lower[at]), || child(upper[at]));
-                // Which child the values up to a threshold go to.
+                // Normalize the comparison to `x <= bound`, and note whether that leads to the true child.
                 let threshold = thresholds[at];
                 let below = if single { f64::from((threshold as f32).next_down()) } else { threshold.next_down() };
                 let (most, is_yes) = match modes[at].as_str() {
@@ -118,7 +119,7 @@ pub fn operator(
                     _ => {
                         return Err(refused(
                             node,
-                            "parts rows by equality: import the library's own file, which names categories",
+                            "has equality splits, which are not supported; import the library's native model file, which lists the categories",
                         ));
                     }
                 };

@@ -1,4 +1,4 @@
-//! Exact sums of all rows, or of those of a window frame: rows can be taken away again.
+//! An `Accumulator` that keeps exact sums for a single group or a window frame. It supports retraction.
 
 use std::mem::size_of_val;
 
@@ -12,7 +12,7 @@ use super::damaged;
 use super::rows::Rows;
 use super::statistic::{Evaluate, Held, Make};
 
-/// Makes the accumulator of a statistic.
+/// Creates the `Accumulator` for a statistic.
 pub(super) struct NewAccumulator;
 
 impl Make for NewAccumulator {
@@ -27,7 +27,7 @@ impl Make for NewAccumulator {
     }
 }
 
-/// Sums over rows of `C` columns.
+/// Accumulates exact sums over rows of `C` columns.
 #[derive(Debug)]
 struct Whole<S, const C: usize> {
     sums: S,

@@ -1,4 +1,4 @@
-//! Exact sums of the distinct values of a column. Zeros of both signs are one value, and so are all NaN.
+//! Exact `DISTINCT` aggregates over one float column. `0.0` and `-0.0` count as one value, as do all NaNs.
 
 use std::mem::size_of_val;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use datafusion::logical_expr::Accumulator;
 use super::rows::Rows;
 use super::statistic::{Evaluate, Held, Make};
 
-/// Makes the accumulator of a statistic over distinct values; None for those of two columns.
+/// Creates the `DISTINCT` accumulator for a statistic, or `None` if the statistic takes two columns.
 pub(super) struct NewDistinct;
 
 impl Make for NewDistinct {
@@ -29,7 +29,8 @@ impl Make for NewDistinct {
 
 #[derive(Debug)]
 struct Distinct<S> {
-    /// Rows by the bits of their value, so that the last of a window frame takes the value with it.
+    /// The number of rows per value, keyed by its bit pattern. A value is retracted when its last row leaves the window
+    /// frame.
     counts: HashMap<u64, u64>,
     sums: S,
     evaluate: Evaluate<S>,
@@ -49,7 +50,7 @@ impl<S: Held<1>> Distinct<S> {
     }
 }
 
-/// One of the values that count as equal.
+/// Maps every NaN to one canonical NaN and `-0.0` to `0.0`.
 fn representative(x: f64) -> f64 {
     if x.is_nan() {
         f64::NAN
@@ -98,7 +99,7 @@ impl<S: Held<1>> Accumulator for Distinct<S> {
     }
 
     fn size(&self) -> usize {
-        // A slot of the map is its entry and a byte.
+        // The hash map uses one entry and one control byte per bucket.
         size_of_val(self) + self.counts.capacity() * (size_of::<(u64, u64)>() + 1) + self.sums.heap()
     }
 }

@@ -1,4 +1,4 @@
-//! Exact sums of many groups, a few words each.
+//! A `GroupsAccumulator` that keeps exact sums for many groups, usually in a few machine words per group.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::damaged;
 use super::rows::Rows;
 use super::statistic::{Evaluate, Held, Make};
 
-/// Makes the accumulator of a statistic for groups.
+/// Creates the `GroupsAccumulator` for a statistic.
 pub(super) struct NewGroups;
 
 impl Make for NewGroups {
@@ -26,10 +26,10 @@ impl Make for NewGroups {
     }
 }
 
-/// Sums by group over rows of `C` columns.
+/// Accumulates exact sums per group over rows of `C` columns.
 struct Groups<S, const C: usize> {
     sums: Vec<S>,
-    /// Bytes that the sums hold on the heap.
+    /// The total heap memory used by `sums`, in bytes.
     heap: usize,
     evaluate: Evaluate<S>,
 }
@@ -94,7 +94,7 @@ impl<S: Held<C>, const C: usize> GroupsAccumulator for Groups<S, C> {
     }
 }
 
-/// The state column of some sums.
+/// Serializes `sums` into a partial state column.
 fn written<S: Held<C>, const C: usize>(length: usize, sums: impl Iterator<Item = S>) -> ArrayRef {
     let mut states = LargeBinaryBuilder::with_capacity(length, length * 16);
     let mut bytes = Vec::new();

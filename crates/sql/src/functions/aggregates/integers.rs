@@ -1,5 +1,7 @@
-//! Sums of whole numbers, counted in 128 bits: one that does not fit its type is an error, where DataFusion's own starts again
-//! below.
+//! Overflow-checked integer sums.
+//!
+//! DataFusion's integer `sum` wraps around on overflow. These accumulators add in `Decimal128` instead, and return an
+//! error if the total does not fit the result type.
 
 use std::sync::Arc;
 
@@ -11,11 +13,11 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, EmitTo, GroupsAccumula
 
 use crate::batches::cast_strict;
 
-/// Every whole number of 64 bits.
+/// The decimal type that inputs are cast to. It holds every signed and unsigned 64-bit integer.
 const TERM: DataType = DataType::Decimal128(20, 0);
 const TOTAL: DataType = DataType::Decimal128(38, 0);
 
-/// Whether these are arguments whose sums are whole numbers.
+/// Returns whether all arguments are integers.
 pub(super) fn integers(arguments: &[FieldRef]) -> bool {
     arguments.iter().all(|argument| argument.data_type().is_integer())
 }
@@ -24,14 +26,15 @@ fn as_terms(arguments: &[FieldRef]) -> Vec<FieldRef> {
     arguments.iter().map(|argument| Arc::new(argument.as_ref().clone().with_data_type(TERM))).collect()
 }
 
-/// The same arguments, as decimals; `make` gets them.
+/// Calls `make` with the argument and return types changed to decimals. Returns its result and the original return
+/// type.
 fn over_decimals<T>(args: AccumulatorArgs, make: impl FnOnce(AccumulatorArgs) -> Result<T>) -> Result<(T, DataType)> {
     let (to, fields) = (args.return_field.data_type().clone(), as_terms(args.expr_fields));
     let return_field = Arc::new(Field::new(args.return_field.name(), TOTAL, true));
     Ok((make(AccumulatorArgs { return_field, expr_fields: &fields, ..args })?, to))
 }
 
-/// DataFusion's accumulator `make` gives, over decimals.
+/// Returns an overflow-checked accumulator that wraps the decimal accumulator created by `make`.
 pub(super) fn accumulator(
     args: AccumulatorArgs,
     make: impl FnOnce(AccumulatorArgs) -> Result<Box<dyn Accumulator>>,
@@ -40,13 +43,13 @@ pub(super) fn accumulator(
     Ok(Box::new(Integers { sums, to }))
 }
 
-/// As [`accumulator`], for many groups at once.
+/// Returns an overflow-checked `GroupsAccumulator`. See [`accumulator`].
 pub(super) fn groups(own: &AggregateUDF, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
     let (sums, to) = over_decimals(args, |args| own.create_groups_accumulator(args))?;
     Ok(Box::new(Integers { sums, to }))
 }
 
-/// Fields of a partial state.
+/// Returns the fields of the partial state.
 pub(super) fn state_fields(own: &AggregateUDF, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
     let fields = as_terms(args.input_fields);
     own.state_fields(StateFieldsArgs {
@@ -59,7 +62,7 @@ pub(super) fn state_fields(own: &AggregateUDF, args: StateFieldsArgs) -> Result<
 #[derive(Debug)]
 struct Integers<S> {
     sums: S,
-    /// Type of the sum.
+    /// The integer type of the result.
     to: DataType,
 }
 
@@ -67,7 +70,7 @@ impl<S> Integers<S> {
     fn whole(&self, sums: &ArrayRef) -> Result<ArrayRef> {
         match cast_strict(sums, &self.to) {
             Ok(sums) => Ok(sums),
-            Err(_) => exec_err!("overflow: a sum does not fit the type {}; write sum(CAST(… AS DECIMAL(38, 0)))", self.to),
+            Err(_) => exec_err!("overflow: the sum is out of range for type {}; use sum(CAST(… AS DECIMAL(38, 0)))", self.to),
         }
     }
 }

@@ -1,9 +1,13 @@
-//! Aggregates over floats whose bits depend on the values alone: DataFusion's names and signatures, exact sums from
-//! [`sheaf_learn::reproducible`]. Every order, partitioning and tree of merges gives the same result, and a window
-//! frame the same as its rows alone. Sums of integers are DataFusion's over decimals ([`integers`]);
-//! decimals, durations and intervals stay its own, which are exact in any order; so does `regr_count`.
+//! Reproducible aggregate functions (`sum`, `avg`, `var`, `corr`, `regr_*` and others).
 //!
-//! A partial state is one `LargeBinary` column of canonical bytes. Nothing of a state depends on the machine.
+//! They keep DataFusion's names and signatures but accumulate floats with the exact sums of
+//! [`sheaf_learn::reproducible`]. The result is the same for any row order, partitioning or merge order, and a window
+//! frame gives the same result as aggregating its rows directly.
+//!
+//! Integer sums use DataFusion's decimal accumulator to detect overflow ([`integers`]). Decimals, durations, intervals
+//! and `regr_count` use DataFusion's implementations, which are exact in any order.
+//!
+//! The partial state of a float aggregate is one `LargeBinary` column in a canonical, machine-independent encoding.
 
 mod accumulator;
 mod distinct;
@@ -37,7 +41,7 @@ use integers::integers;
 use sliding_distinct::SlidingDistinct;
 use statistic::Statistic;
 
-/// All replacements, each under all names of the function that it replaces.
+/// Returns the reproducible aggregates, each with the name and aliases of the built-in that it overrides.
 pub(crate) fn aggregates() -> Vec<Arc<AggregateUDF>> {
     let functions = [
         (sum::sum_udaf(), Statistic::Sum),
@@ -61,27 +65,27 @@ pub(crate) fn aggregates() -> Vec<Arc<AggregateUDF>> {
     functions.into_iter().map(|(own, statistic)| Arc::new(AggregateUDF::from(Reproducible { own, statistic }))).collect()
 }
 
-/// A function of DataFusion's with other arithmetic for floats.
+/// Wraps a DataFusion aggregate and replaces its floating-point arithmetic with exact sums.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Reproducible {
-    /// DataFusion's, for all that is not arithmetic over floats.
+    /// The DataFusion function, to which everything except floating-point arithmetic is delegated.
     own: Arc<AggregateUDF>,
     statistic: Statistic,
 }
 
-/// Whether these are the arguments that we take over. DataFusion's signatures turn all floats into f64.
+/// Returns whether all arguments are floats. DataFusion's signatures coerce every float type to `Float64`.
 fn floats(arguments: &[FieldRef]) -> bool {
     arguments.iter().all(|a| *a.data_type() == DataType::Float64)
 }
 
 impl Reproducible {
-    /// Whether whole numbers are added.
+    /// Returns whether this is a `sum` of integers.
     fn counts(&self, arguments: &[FieldRef]) -> bool {
         self.statistic == Statistic::Sum && integers(arguments)
     }
 }
 
-/// A partial state that cannot be read.
+/// Converts an error from decoding a partial state into a DataFusion error.
 fn damaged(error: StateError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
@@ -119,7 +123,7 @@ impl AggregateUDFImpl for Reproducible {
         }
         match self.statistic.dispatch(NewDistinct) {
             Some(accumulator) => Ok(accumulator),
-            None => not_impl_err!("{}(DISTINCT y, x): take the distinct rows in a subquery", self.name()),
+            None => not_impl_err!("{}(DISTINCT y, x) is not supported; select the distinct rows in a subquery", self.name()),
         }
     }
 
@@ -161,7 +165,7 @@ impl AggregateUDFImpl for Reproducible {
         if floats(args.expr_fields) { Ok(self.statistic.dispatch(NewGroups)) } else { self.own.create_groups_accumulator(args) }
     }
 
-    /// The order of rows is no part of any result, over floats or anything else that these functions take.
+    /// None of these functions depends on row order, for any input type.
     fn order_sensitivity(&self) -> AggregateOrderSensitivity {
         AggregateOrderSensitivity::Insensitive
     }
@@ -174,7 +178,8 @@ impl AggregateUDFImpl for Reproducible {
         self.own.simplify()
     }
 
-    /// sum(x + c) = sum(x) + c · count(x) holds for integers and decimals, not for rounded numbers.
+    /// Allows the rewrite `sum(x + c) = sum(x) + c * count(x)` for integers and decimals only. With floats it changes
+    /// the rounding.
     fn simplify_expr_op_literal(
         &self,
         function: &AggregateFunction,
@@ -195,7 +200,7 @@ impl AggregateUDFImpl for Reproducible {
         self.own.coerce_types(arguments)
     }
 
-    /// A file's own statistics of floats were added by who knows whom.
+    /// Ignores file statistics for floats, because it is unknown how the file's writer computed them.
     fn value_from_stats(&self, args: &StatisticsArgs) -> Option<ScalarValue> {
         if args.return_type.is_floating() { None } else { self.own.value_from_stats(args) }
     }

@@ -1,4 +1,4 @@
-//! The rows of a batch that count: those without a null that pass the filter.
+//! Row selection for aggregates: skips rows that contain a null or fail the `FILTER` clause.
 
 use std::borrow::Cow;
 
@@ -7,21 +7,21 @@ use arrow::buffer::NullBuffer;
 use datafusion::common::cast::as_float64_array;
 use datafusion::common::{Result, internal_err};
 
-/// Rows of `C` float columns.
+/// A batch of `C` float columns with a mask of the rows to aggregate.
 pub(super) struct Rows<'a, const C: usize> {
     columns: [&'a [f64]; C],
-    /// Which rows count; None is all.
+    /// The mask of selected rows, or `None` if all rows are selected.
     counted: Option<NullBuffer>,
 }
 
 impl<'a, const C: usize> Rows<'a, C> {
-    /// A row with a null in any column does not count, nor does one whose filter is false or null.
+    /// Selects the rows that have no null in any column and for which `filter` is true.
     ///
     /// # Errors
-    /// The arrays are not `C` float columns: a fault of the engine.
+    /// Returns an internal error if `arrays` is not exactly `C` `Float64` columns.
     pub fn new(arrays: &'a [ArrayRef], filter: Option<&BooleanArray>) -> Result<Self> {
         if arrays.len() != C {
-            return internal_err!("an aggregate over {C} columns got {}", arrays.len());
+            return internal_err!("aggregate expected {C} columns, got {}", arrays.len());
         }
         let mut counted = filter.map(passed);
         let mut columns: [&[f64]; C] = [&[]; C];
@@ -33,7 +33,7 @@ impl<'a, const C: usize> Rows<'a, C> {
         Ok(Self { columns, counted: counted.filter(|c| c.null_count() > 0) })
     }
 
-    /// Rows in all, those that do not count among them.
+    /// Returns the total number of rows, including those that are not selected.
     pub fn len(&self) -> usize {
         self.columns[0].len()
     }
@@ -43,7 +43,7 @@ impl<'a, const C: usize> Rows<'a, C> {
         self.columns.map(|c| c[i])
     }
 
-    /// Calls for each row that counts.
+    /// Calls `call` with the index and values of each selected row.
     #[inline(always)]
     pub fn for_each(&self, mut call: impl FnMut(usize, [f64; C])) {
         match &self.counted {
@@ -52,12 +52,12 @@ impl<'a, const C: usize> Rows<'a, C> {
         }
     }
 
-    /// Whether a row counts.
+    /// Returns whether row `i` is selected.
     pub fn counts(&self, i: usize) -> bool {
         self.counted.as_ref().is_none_or(|c| c.is_valid(i))
     }
 
-    /// The columns of the rows that count.
+    /// Returns the columns, restricted to the selected rows.
     pub fn columns(&self) -> [Cow<'a, [f64]>; C] {
         match &self.counted {
             None => self.columns.map(Cow::Borrowed),
@@ -66,7 +66,7 @@ impl<'a, const C: usize> Rows<'a, C> {
     }
 }
 
-/// Where a filter is true.
+/// Returns a mask of the rows where `filter` is true and not null.
 fn passed(filter: &BooleanArray) -> NullBuffer {
     NullBuffer::new(match filter.nulls() {
         None => filter.values().clone(),

@@ -1,10 +1,10 @@
-//! Which sums a statistic needs, and what it makes of them.
+//! Maps each aggregate statistic to the exact sums it needs and the function that computes its result.
 
 use std::fmt::Debug;
 
 use sheaf_learn::reproducible::{Fit, Of, Pair, Spread, Sums, Total};
 
-/// What is computed. The arguments of those of two columns are y and x, in this order.
+/// The statistic that an aggregate computes. Two-column statistics take their arguments in the order `(y, x)`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Statistic {
     Sum,
@@ -23,30 +23,30 @@ pub(super) enum Statistic {
     Products,
 }
 
-/// A result from sums; None is null.
+/// Computes the final result from the accumulated sums. `None` is SQL `NULL`.
 pub(super) type Evaluate<S> = fn(&S) -> Option<f64>;
 
-/// Sums that an accumulator of the engine may hold.
+/// Exact sums that satisfy the trait bounds of a DataFusion accumulator.
 pub(super) trait Held<const C: usize>: Sums<C> + Debug + Send + Sync + 'static {}
 
 impl<const C: usize, S: Sums<C> + Debug + Send + Sync + 'static> Held<C> for S {}
 
-/// Something that is made for the sums of a statistic.
+/// Creates an accumulator that is generic over the type of sums that a statistic needs.
 pub(super) trait Make {
-    /// What is made.
+    /// The type of accumulator created.
     type Made;
-    /// Over one column.
+    /// Creates an accumulator over one column.
     fn one<S: Held<1>>(self, evaluate: Evaluate<S>) -> Self::Made;
-    /// Over two columns, y and x.
+    /// Creates an accumulator over two columns, `y` and `x`.
     fn two<S: Held<2>>(self, evaluate: Evaluate<S>) -> Self::Made;
 }
 
-/// Columns of [`Of`].
+/// The column indices of `y` and `x` in a two-column aggregate.
 const Y: usize = 0;
 const X: usize = 1;
 
 impl Statistic {
-    /// Makes it for the sums of this statistic.
+    /// Calls the factory with the type of sums and the finalizer for this statistic.
     pub fn dispatch<M: Make>(self, make: M) -> M::Made {
         match self {
             Self::Sum => make.one(Total::sum),

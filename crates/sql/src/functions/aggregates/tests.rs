@@ -1,4 +1,5 @@
-//! Our aggregates in SQL: beside DataFusion's own, over other partitions and orders of the same rows, in windows.
+//! SQL tests of the reproducible aggregates: agreement with DataFusion, independence of row order and partitioning, and
+//! window frames.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::HashMap;
@@ -54,7 +55,8 @@ fn ours(context: SessionContext) -> SessionContext {
     context
 }
 
-/// Random rows: group, x and y with nulls, in magnitudes that differ, so that other orders round otherwise.
+/// Generates random rows with a group and nullable `x` and `y`. The magnitudes vary, so a naive sum depends on row
+/// order.
 fn rows(count: usize, groups: u64, seed: u64) -> RecordBatch {
     let mut state = seed;
     let mut draw = || {
@@ -77,7 +79,7 @@ fn rows(count: usize, groups: u64, seed: u64) -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable(columns.map(|(n, a)| (n, a, true))).unwrap()
 }
 
-/// The rows in another order, in many batches and some partitions.
+/// Splits `batch` into small batches and shuffles them across `partitions` partitions.
 fn scattered(batch: &RecordBatch, seed: usize, partitions: usize) -> MemTable {
     let size = 30 + 7 * seed;
     let mut pieces: Vec<RecordBatch> =
@@ -119,7 +121,7 @@ async fn results_are_datafusions_to_rounding() {
     for sql in [format!("SELECT {} FROM t", select_all()), format!("SELECT g, {} FROM t GROUP BY g ORDER BY g", select_all())] {
         let expected = query(&session(1, |c| c), single(&batch), &sql).await;
         let found = query(&ours(session(4, |c| c)), scattered(&batch, 2, 3), &sql).await;
-        assert_eq!(found.schema(), expected.schema(), "names, types and nulls are DataFusion's");
+        assert_eq!(found.schema(), expected.schema(), "names, types and nullability must match DataFusion's");
         for ((a, b), field) in found.columns().iter().zip(expected.columns()).zip(found.schema().fields()) {
             let (a, b) = (cast(a, &DataType::Float64).unwrap(), cast(b, &DataType::Float64).unwrap());
             for (a, b) in a.as_primitive::<Float64Type>().iter().zip(b.as_primitive::<Float64Type>()) {
@@ -140,17 +142,17 @@ async fn bits_do_not_depend_on_order_and_partitions() {
             let found = query(&ours(session(partitions, |c| c)), scattered(&batch, partitions, parts), sql).await;
             assert_eq!(bits(&found), expected, "{partitions} partitions");
         }
-        // A partial aggregation that gives up and hands every row on as a state.
+        // Force DataFusion to skip partial aggregation and convert each row to a state.
         let skipping = ours(session(4, |c| {
             c.set_u64("datafusion.execution.skip_partial_aggregation_probe_rows_threshold", 100)
                 .set_str("datafusion.execution.skip_partial_aggregation_probe_ratio_threshold", "0.01")
         }));
         assert_eq!(bits(&query(&skipping, scattered(&batch, 5, 4), sql).await), expected, "partial aggregation skipped");
-        // Input that is sorted by group: results are emitted as groups end.
+        // With input sorted by group, each result is emitted as soon as its group ends.
         let sorted = sql.replace("FROM t", "FROM (SELECT * FROM t ORDER BY g)");
         assert_eq!(bits(&query(&ours(session(1, |c| c)), scattered(&batch, 4, 2), &sorted).await), expected, "sorted");
     }
-    // DataFusion's own differ here, or these tests would show nothing.
+    // Check that DataFusion's built-ins do depend on order for this data; otherwise the test would prove nothing.
     let plain = |seed| {
         let batch = &batch;
         async move { bits(&query(&session(8, |c| c), scattered(batch, seed, 8), "SELECT sum(x), var(x), corr(y, x) FROM t").await) }
@@ -158,7 +160,7 @@ async fn bits_do_not_depend_on_order_and_partitions() {
     assert_ne!(plain(1).await, plain(3).await);
 }
 
-/// Rows of a window's columns `[y, x]` without nulls.
+/// Returns the `[y, x]` pairs in `range` that contain no null.
 fn frame(batch: &RecordBatch, range: Range<usize>) -> Vec<[f64; 2]> {
     let (y, x) = (batch.column(3).as_primitive::<Float64Type>(), batch.column(2).as_primitive::<Float64Type>());
     range.filter(|i| y.is_valid(*i) && x.is_valid(*i)).map(|i| [y.value(i), x.value(i)]).collect()
@@ -175,7 +177,7 @@ fn of<const C: usize, S: Sums<C>>(rows: impl IntoIterator<Item = [f64; C]>) -> S
 #[tokio::test]
 async fn a_window_frame_gives_what_its_rows_alone_give() {
     let plain = rows(400, 3, 3);
-    // Infinities and NaN come and go.
+    // Insert infinities and NaN, which must enter and leave the sliding frame correctly.
     let odd = |column: usize, at: [usize; 3]| {
         let values = plain.column(column).as_primitive::<Float64Type>().iter().enumerate().map(|(i, x)| match i {
             _ if i == at[0] => Some(f64::INFINITY),
@@ -258,7 +260,7 @@ async fn distinct_values_count_once() {
         Ok(frame) => frame.collect().await.unwrap_err(),
         Err(error) => error,
     };
-    assert!(refused.to_string().contains("corr(DISTINCT y, x): take the distinct rows in a subquery"), "{refused}");
+    assert!(refused.to_string().contains("corr(DISTINCT y, x) is not supported; select the distinct rows in a subquery"), "{refused}");
 }
 
 #[tokio::test]
@@ -313,8 +315,9 @@ async fn a_plan_on_the_wire_finds_our_functions_again() {
 
 #[test]
 fn every_aggregate_over_floats_is_ours_or_free_of_rounding() {
-    /// Choices, counts, bits and texts: no arithmetic over floats. `percentile_cont` and `median` interpolate between
-    /// two values of the sorted column; the approximate ones are a matter of the rules for SQL.
+    /// Aggregates that select values, count, or work on bits or strings, and so do no floating-point arithmetic.
+    /// `percentile_cont` and `median` interpolate between two values of the sorted column. The approximate aggregates
+    /// are handled by the SQL rewrite rules.
     const OTHERS: [&str; 22] = [
         "any_value",
         "approx_distinct",
@@ -345,7 +348,7 @@ fn every_aggregate_over_floats_is_ours_or_free_of_rounding() {
         for name in std::iter::once(function.name()).chain(function.aliases().iter().map(String::as_str)) {
             let used = &registered[name];
             let covered = used.inner().is::<Reproducible>() || OTHERS.contains(&function.name());
-            assert!(covered && used.name() == function.name(), "{name} is DataFusion's: replace it or show that it is exact");
+            assert!(covered && used.name() == function.name(), "{name} is a DataFusion built-in: override it or show that it is exact");
         }
     }
 }
@@ -360,7 +363,7 @@ fn groups_are_emitted_in_parts_and_their_memory_with_them() {
     groups.update_batch(&values, &[0, 0, 0, 1, 2, 3], Some(&filter), 4).unwrap();
     let narrow = groups.size();
     groups.update_batch(&column(vec![Some(1e300), Some(f64::INFINITY)]), &[3, 2], None, 4).unwrap();
-    assert!(groups.size() >= narrow + 2 * 34 * 8, "sums over many magnitudes take memory and say so");
+    assert!(groups.size() >= narrow + 2 * 34 * 8, "size() must include the heap memory of wide-range sums");
     let floats = |array: ArrayRef| array.as_primitive::<Float64Type>().iter().collect::<Vec<_>>();
     assert_eq!(floats(groups.evaluate(EmitTo::First(2)).unwrap()), [Some(0.1), None]);
     let states = groups.state(EmitTo::All).unwrap();

@@ -1,4 +1,4 @@
-//! Functions over frames that slide: what a row adds, and what it takes away when it is left behind.
+//! Incremental window aggregates, which are updated as rows enter and leave a sliding frame.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -21,11 +21,11 @@ use super::frames::Span;
 use crate::batches::canonical_values;
 use crate::functions::extremes::ordered;
 
-/// A function with its argument.
+/// A window function call.
 #[derive(Debug, Clone)]
 pub(super) struct Call {
     pub(super) argument: Arc<dyn PhysicalExpr>,
-    /// Which of the frames.
+    /// The index of the call's frame in `WindowSpec::frames`.
     pub(super) frame: usize,
     pub(super) function: Function,
 }
@@ -33,12 +33,12 @@ pub(super) struct Call {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Function {
     Count,
-    /// Of values, equal ones once.
+    /// `count(DISTINCT x)`.
     Distinct,
-    /// Of floats, exact.
+    /// The exact sum of floats.
     Sum,
     Mean,
-    /// Of whole numbers.
+    /// The sum of integers.
     Total,
     Least,
     Greatest,
@@ -50,7 +50,7 @@ impl Call {
         let plain = any.downcast_ref::<PlainAggregateWindowExpr>().map(PlainAggregateWindowExpr::get_aggregate_expr);
         let sliding = any.downcast_ref::<SlidingAggregateWindowExpr>().map(SlidingAggregateWindowExpr::get_aggregate_expr);
         let aggregate = plain.or(sliding)?;
-        // FILTER is in the argument by now: the rules for SQL put it there.
+        // The SQL rewrite rules have already folded any FILTER clause into the argument.
         let plain = !aggregate.ignore_nulls() && aggregate.order_bys().is_empty();
         let mut arguments = aggregate.expressions();
         let argument = arguments.pop().filter(|_| plain && arguments.is_empty())?;
@@ -58,7 +58,7 @@ impl Call {
         Some(Self { argument, frame, function })
     }
 
-    /// What the function has come to before the first row.
+    /// Returns the state before the first row.
     pub(super) fn start(&self) -> State {
         let span = Span::default();
         State { span, came_to: CameTo::default(), line: VecDeque::new(), best: None, values: Values::default() }
@@ -82,21 +82,21 @@ impl Function {
     }
 }
 
-/// How far a function has come.
+/// The running state of one call, which is carried from batch to batch.
 #[derive(Debug)]
 pub(super) struct State {
-    /// The frame that it has seen last.
+    /// The most recent frame.
     span: Span,
     came_to: CameTo,
-    /// Of extremes: rows that may yet be one, the best in front.
+    /// For `min` and `max`: a monotonic queue of the candidate rows, with the best one first.
     line: VecDeque<usize>,
-    /// The value of a row of the line that is no longer at hand.
+    /// The value of the best candidate, saved because its row may no longer be buffered.
     best: Option<ArrayRef>,
-    /// Of counts of distinct values: how often each is there.
+    /// For `count(DISTINCT x)`: the number of occurrences of each value.
     values: Values,
 }
 
-/// How often values are there, by their keys.
+/// The number of occurrences of each value, by comparison key.
 #[derive(Debug, Default)]
 struct Values {
     numbers: HashMap<i64, u32>,
@@ -110,10 +110,10 @@ struct CameTo {
     total: i128,
 }
 
-/// The row whose value is kept.
+/// A sentinel row index that refers to the saved value in `WindowCallState::best`.
 const KEPT: usize = usize::MAX;
 
-/// A function that goes with its frame from row to row.
+/// An aggregate that supports adding and removing rows.
 trait Roll {
     type Value: Copy;
     fn clear(&mut self);
@@ -126,7 +126,8 @@ trait Roll {
     }
 }
 
-/// The values of all spans. Rows count from `base`.
+/// Slides the aggregate over `spans` and returns its value for each. `base` is the global index of the first buffered
+/// row, and `current` is the frame that the aggregate currently covers.
 fn roll<R: Roll>(spans: &[Span], base: usize, at: &mut Span, mut rolling: R) -> Vec<R::Value> {
     let mut out: Vec<R::Value> = Vec::with_capacity(spans.len());
     for span in spans {
@@ -148,10 +149,11 @@ fn roll<R: Roll>(spans: &[Span], base: usize, at: &mut Span, mut rolling: R) -> 
     out
 }
 
+/// A rolling count, sum or mean.
 struct Adding<'a, F: Fn(&mut CameTo, usize, bool), V: Fn(&CameTo) -> T, T> {
     came_to: &'a mut CameTo,
     nulls: Option<&'a NullBuffer>,
-    /// Adds a row, or takes it away.
+    /// Adds a row to the totals, or subtracts it if the flag is true.
     put: F,
     value: V,
 }
@@ -182,14 +184,15 @@ impl<F: Fn(&mut CameTo, usize, bool), V: Fn(&CameTo) -> T, T: Copy> Roll for Add
     }
 }
 
+/// A rolling minimum or maximum, computed with a monotonic queue.
 struct Best<'a, B: Fn(usize, usize) -> bool> {
     line: &'a mut VecDeque<usize>,
-    /// Room for rows on their way into the line.
+    /// Scratch space for rows that are about to enter the queue.
     later: Vec<usize>,
     nulls: Option<&'a NullBuffer>,
-    /// Rows are never left behind.
+    /// Whether the frame starts at `UNBOUNDED PRECEDING`, so that rows never leave it.
     grows: bool,
-    /// Whether the first row is as good as the second, or better.
+    /// Returns whether the first row is at least as good as the second.
     beats: B,
 }
 
@@ -212,7 +215,7 @@ impl<B: Fn(usize, usize) -> bool> Roll for Best<'_, B> {
         }
     }
 
-    /// From the last row back: only the few that no later one beats get into the line.
+    /// Scans backward, so that only the few rows that no later row beats enter the queue.
     fn add_all(&mut self, rows: Range<usize>) {
         let nulls = self.nulls;
         let mut rows = rows.rev().filter(|row| nulls.is_none_or(|nulls| nulls.is_valid(*row)));
@@ -241,6 +244,7 @@ impl<B: Fn(usize, usize) -> bool> Roll for Best<'_, B> {
     }
 }
 
+/// A rolling count of distinct values.
 struct Different<'a, K: Fn(usize) -> V, V> {
     values: &'a mut HashMap<V, u32>,
     nulls: Option<&'a NullBuffer>,
@@ -278,8 +282,10 @@ impl<K: Fn(usize) -> V, V: Hash + Eq> Roll for Different<'_, K, V> {
 }
 
 impl Call {
-    /// The function's values for frames, one after the other. `column` has its argument for the rows from `base` on; `grows` says that frames leave no
-    /// row behind.
+    /// Returns the function's value for each of the consecutive frames in `spans`.
+    ///
+    /// `column` holds the argument for the rows from global index `base` on. `grows` is true if rows never leave the
+    /// frame.
     pub(super) fn values(
         &self,
         state: &mut State,
@@ -335,11 +341,12 @@ impl Call {
                     came_to.total += if leaves { -value } else { value };
                 };
                 let value = |came_to: &CameTo| (came_to.seen > 0).then_some(came_to.total);
+                // Accumulate in 128 bits, and check each frame's total for overflow.
                 let totals = roll(spans, base, span, Adding { came_to, nulls: nulls.as_ref(), put, value });
                 let Ok(totals) =
                     totals.into_iter().map(|total| total.map(i64::try_from).transpose()).collect::<Result<Vec<_>, _>>()
                 else {
-                    return exec_err!("overflow: a sum does not fit the type Int64; write sum(CAST(… AS DECIMAL(38, 0)))");
+                    return exec_err!("overflow: the sum is out of range for type Int64; use sum(CAST(… AS DECIMAL(38, 0)))");
                 };
                 Arc::new(Int64Array::from(totals))
             }
@@ -348,11 +355,11 @@ impl Call {
     }
 
     fn extremes(&self, state: &mut State, spans: &[Span], (column, base): (&ArrayRef, usize), grows: bool) -> Result<ArrayRef> {
-        // The kept value stands before the first row.
+        // Prepend the saved best value to the column, as row 0.
         let kept = state.best.take().unwrap_or_else(|| new_null_array(column.data_type(), 1));
         let all = concat(&[kept.as_ref(), column.as_ref()])?;
         let (State { span, line, best, .. }, nulls) = (state, all.logical_nulls());
-        // Rows of the line count from the first of all between blocks, and here as they stand in `all`.
+        // Between batches the queue holds global row indices. Convert them to indices into `all`.
         line.iter_mut().for_each(|row| *row = if *row == KEPT { 0 } else { *row - base + 1 });
         let shifted: Vec<Span> = spans.iter().map(|span| Span { from: span.from + 1, to: span.to + 1 }).collect();
         *span = Span { from: span.from + 1, to: span.to + 1 };
@@ -383,7 +390,7 @@ impl Call {
     }
 }
 
-/// What values are compared by.
+/// Comparison keys for a column: order-preserving integers if possible, and otherwise Arrow's row format.
 enum Keys {
     Numbers(Vec<i64>),
     Rows(Rows),
@@ -403,7 +410,7 @@ impl Keys {
     }
 }
 
-/// Whole numbers in the order of the values, where there are such.
+/// Returns order-preserving integer keys for `column`, or `None` if its type has none.
 pub(super) fn numbers(column: &ArrayRef) -> Result<Option<Vec<i64>>> {
     let whole = match column.data_type() {
         DataType::Float64 => {
@@ -417,6 +424,6 @@ pub(super) fn numbers(column: &ArrayRef) -> Result<Option<Vec<i64>>> {
     };
     match whole.as_primitive_opt::<Int64Type>() {
         Some(whole) => Ok(Some(whole.values().to_vec())),
-        None => internal_err!("whole numbers became {}", whole.data_type()),
+        None => internal_err!("expected an Int64 array, got {}", whole.data_type()),
     }
 }

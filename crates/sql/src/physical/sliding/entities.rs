@@ -1,5 +1,7 @@
-//! A number for each key, in the order in which keys first come. Whole numbers that were met before are found by their last bits, in a third of the
-//! time that hashing them takes.
+//! Key interning: assigns a dense ID to each distinct partition key (entity), in order of first appearance.
+//!
+//! Integer keys are first looked up in a direct-mapped cache indexed by their low bits, which takes a third of the time
+//! of hashing.
 
 use arrow::array::{Array, ArrayRef, UInt32Array, downcast_integer_array};
 use arrow::compute::take;
@@ -9,17 +11,17 @@ use datafusion::logical_expr::EmitTo;
 use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
 use datafusion::physical_plan::aggregates::order::GroupOrdering;
 
-/// Keys up to which they are remembered by their last bits: more would not stay in a cache.
+/// The maximum number of keys for which the direct-mapped cache is used. A larger one would not fit in the CPU cache.
 const MOST_RECENT: usize = 1 << 16;
-/// Places for each of them.
+/// The number of cache slots per key.
 const ROOM: usize = 4;
-/// In place of a number.
+/// The ID that marks an empty slot or a cache miss.
 const UNKNOWN: u32 = u32::MAX;
 
-/// The keys that have come.
+/// Maps partition keys to dense IDs.
 pub(super) struct Entities {
     all: Box<dyn GroupValues>,
-    /// By its last bits, the key that was last looked up, and its number.
+    /// The direct-mapped cache. Each slot holds the key most recently looked up with those low bits, and its ID.
     recent: Vec<(usize, u32)>,
 }
 
@@ -36,12 +38,12 @@ impl Entities {
         self.all.size() + size_of_val(self.recent.as_slice())
     }
 
-    /// The keys by their numbers.
+    /// Returns the key columns, indexed by ID.
     pub(super) fn keys(mut self) -> Result<Vec<ArrayRef>> {
         self.all.emit(EmitTo::All)
     }
 
-    /// The number of each row's key.
+    /// Returns the ID of each row's key, assigning IDs to new keys.
     pub(super) fn numbers(&mut self, keys: &[ArrayRef]) -> Result<Vec<u32>> {
         let [key] = keys else { return self.looked_up(keys) };
         if key.null_count() > 0 || self.len() > MOST_RECENT {
@@ -60,7 +62,7 @@ impl Entities {
         Ok(numbers.iter().map(|number| *number as u32).collect())
     }
 
-    /// `values` are those of `column`.
+    /// Interns integer keys through the cache. `values` are the values of `column`.
     fn remembered<T: ArrowNativeType>(&mut self, values: &[T], column: &ArrayRef) -> Result<Vec<u32>> {
         let places = (ROOM * self.len().max(values.len().min(MOST_RECENT))).next_power_of_two();
         if places > self.recent.len() {
@@ -76,6 +78,7 @@ impl Entities {
         if !numbers.contains(&UNKNOWN) {
             return Ok(numbers);
         }
+        // Look up the cache misses in the hash table, and cache their IDs.
         let others =
             UInt32Array::from((0u32..).zip(&numbers).filter(|(_, n)| **n == UNKNOWN).map(|(row, _)| row).collect::<Vec<_>>());
         for (row, number) in others.values().iter().zip(self.looked_up(&[take(column, &others, None)?])?) {

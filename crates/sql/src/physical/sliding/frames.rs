@@ -1,4 +1,4 @@
-//! Frames: from where to where each row's rows go. All are found by two places that only move on.
+//! Window frame bounds. All frames are found with two pointers that only move forward.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
 
 const DAY_NS: i128 = 86_400_000_000_000;
 
-/// The one ascending column of times or whole numbers that rows stand by.
+/// The `ORDER BY` column of a `RANGE` frame: a single ascending column of timestamps, dates or integers.
 #[derive(Debug, Clone)]
 pub(super) struct Order {
     pub(super) expr: Arc<dyn PhysicalExpr>,
@@ -33,7 +33,7 @@ impl Order {
         is_known.then(|| Self { expr: Arc::clone(&one.expr), kind, nulls_first: one.options.nulls_first })
     }
 
-    /// The places of rows on the axis. Rows without one stand at its beginning or at its end.
+    /// Converts the column to `i64` positions. Nulls map to `i64::MIN` or `i64::MAX`, depending on the null order.
     pub(super) fn places(&self, column: &ArrayRef) -> Result<Places> {
         let whole = match self.kind {
             DataType::Date32 => cast(&cast(column, &DataType::Int32)?, &DataType::Int64)?,
@@ -48,7 +48,7 @@ impl Order {
         Ok(Places { at, nowhere })
     }
 
-    /// The place so far before another.
+    /// Returns the position `by` units before `at`. The null position is returned unchanged.
     pub(super) fn before(&self, at: i64, by: i64) -> i64 {
         before(at, by, self.nowhere())
     }
@@ -57,18 +57,20 @@ impl Order {
         if self.nulls_first { i64::MIN } else { i64::MAX }
     }
 
-    /// Whether no value stands where nulls do: then places are in the order of values.
+    /// Returns whether no non-null value equals the null position. Only then does sorting by position match sorting by
+    /// value.
     pub(super) fn tells_apart(&self, column: &ArrayRef) -> Result<bool> {
         let places = self.places(column)?;
         Ok(places.at.iter().filter(|at| **at == places.nowhere).count() == column.null_count())
     }
 
-    /// Whether a sort by this gives the order.
+    /// Returns whether sorting by `by` produces this order.
     pub(super) fn is(&self, by: &PhysicalSortExpr) -> bool {
         by.expr.as_ref() == self.expr.as_ref() && !by.options.descending && by.options.nulls_first == self.nulls_first
     }
 
-    /// A distance on the axis.
+    /// Converts a frame offset to the column's units. Returns `None` if it is negative, inexact or of an unsupported
+    /// type.
     fn distance(&self, by: &ScalarValue) -> Option<i64> {
         let found = match (by, &self.kind) {
             (ScalarValue::Int64(Some(by)), DataType::Int64) => *by,
@@ -91,10 +93,10 @@ impl Order {
     }
 }
 
-/// Rows on the axis, ascending within a partition.
+/// The `ORDER BY` values of rows as `i64` positions, ascending within each partition.
 pub(super) struct Places {
     pub(super) at: ScalarBuffer<i64>,
-    /// Where rows without a place stand: all at one, whatever the distance.
+    /// The position of nulls. Offsets do not apply to it, so all nulls are peers.
     nowhere: i64,
 }
 
@@ -108,10 +110,10 @@ fn before(at: i64, by: i64, nowhere: i64) -> i64 {
     if at == nowhere { at } else { at.saturating_sub(by) }
 }
 
-/// Which rows count for a row: from `start` before it, the partition's first if absent, to `end` before it.
+/// A window frame from `start` to `end` units before the current row. A `start` of `None` is `UNBOUNDED PRECEDING`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Frame {
-    /// Distances are numbers of rows.
+    /// Whether this is a `ROWS` frame rather than a `RANGE` frame.
     pub(super) by_rows: bool,
     pub(super) start: Option<i64>,
     pub(super) end: i64,
@@ -141,29 +143,30 @@ impl Frame {
     }
 }
 
-/// Where a frame stands; places count from the first row of all.
+/// The half-open row range of a frame, as global row indices counted from the start of the input.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Span {
     pub(super) from: usize,
     pub(super) to: usize,
 }
 
-/// Rows that are at hand, the first of which has place `base` among all.
+/// The currently buffered rows. The first has the global index `base`.
 pub(super) struct Block<'a> {
     pub(super) base: usize,
-    /// Partitions among them.
+    /// The window partitions, as ranges of buffered rows.
     pub(super) partitions: &'a [Range<usize>],
-    /// Place of the first row of the first partition.
+    /// The global index at which the first partition starts.
     pub(super) began: usize,
     pub(super) places: Option<&'a Places>,
-    /// Those whose frames are known.
+    /// The rows whose frames are complete and can be computed now.
     pub(super) known: Range<usize>,
-    /// Which of them are wanted; absent: all.
+    /// The ready rows for which a result is needed, or `None` for all.
     pub(super) wanted: Option<&'a BooleanArray>,
 }
 
 impl Block<'_> {
-    /// Frames of the wanted rows; `span` is that of the row before the known ones, and becomes that of their last.
+    /// Returns the frame bounds of the wanted rows. `span` holds the bounds of the previous row on entry, and of the
+    /// last row on return.
     pub(super) fn spans(&self, frame: Frame, span: &mut Span) -> Vec<Span> {
         let wanted: Vec<usize> = match self.wanted {
             Some(wanted) => wanted.values().set_indices().map(|row| self.known.start + row).collect(),
@@ -189,6 +192,7 @@ impl Block<'_> {
         out
     }
 
+    /// Moves `span` forward to the frame of `row`, in the partition with the global range `partition_start..end`.
     fn advance(&self, frame: Frame, (row, began, end): (usize, usize, usize), span: &mut Span) {
         let place = self.base + row;
         match self.places.filter(|_| !frame.by_rows) {

@@ -1,5 +1,7 @@
-//! Rows in no order, held as they came and counted by entity. When all are there they become marked rows, which ask, and events, of which nothing is kept but
-//! the arguments of functions. A row may be both.
+//! Buffers unsorted window input and counts its rows per entity (partition key).
+//!
+//! When the input ends, it is split into *marked rows*, which need window results, and *events*, which are aggregated.
+//! Only the time and the function arguments of an event are retained. A row can be both.
 
 use std::hint::select_unpredictable;
 use std::ops::RangeInclusive;
@@ -21,44 +23,45 @@ use super::piles::{Dealt, MOST_PILES, MOST_SEATS, Seat, joined};
 use super::sweep::{Asking, Sweep};
 use super::{SlidingExec, Windows};
 
-/// Bytes that are held, at most: rows and the bytes of texts are counted in 32 bits.
+/// The maximum size of the buffer in bytes. Row indices and string offsets are 32-bit.
 const MOST_BYTES: usize = 2 << 30;
-/// Marked rows of one entity, at most: they are given as one batch.
+/// The maximum number of marked rows per entity, because they are emitted in one batch.
 const MOST_MARKED: u32 = 16_384;
-/// Bytes that a row takes beside its columns and arguments while it waits for its turn, and an entity.
+/// The bookkeeping overhead in bytes of a buffered row, excluding its columns and arguments, and of an entity.
 const ROW_BYTES: usize = 16;
 const ENTITY_BYTES: usize = 32;
-/// Times that a value is held while it is worked on: one of a marked row, and one of the pile whose turn it is.
+/// The number of copies held during processing of a marked row, and of each value in the current bucket.
 const COPIES: usize = 3;
-/// Bytes that such a row takes beside.
+/// The additional overhead in bytes per row of the current bucket.
 const WORK_BYTES: usize = 64;
 
-/// Windows by time over entities, for marked rows.
+/// The specification of `RANGE` windows that are partitioned by entity and computed for marked rows only.
 #[derive(Debug)]
 pub(super) struct Shape {
     pub(super) windows: Arc<Windows>,
-    /// The keys, then the time.
+    /// The sort order that this operator replaces: the partition keys, then the time.
     pub(super) sort: LexOrdering,
     pub(super) input: SchemaRef,
     pub(super) output: SchemaRef,
     keys: SchemaRef,
     pub(super) order: Order,
     flag: usize,
-    /// Each argument once.
+    /// The distinct argument expressions.
     arguments: Vec<Arc<dyn PhysicalExpr>>,
-    /// Which of them each call reads.
+    /// The index into `arguments` of each call's argument.
     pub(super) reads: Vec<usize>,
 }
 
 impl Shape {
-    /// Absent where the order of equal times may matter, or the sort does more than the windows need.
+    /// Returns `None` if the order of rows with equal times may matter, or if the sort does more than the windows
+    /// require.
     pub(super) fn of(sliding: &SlidingExec, sort: &LexOrdering) -> Option<Self> {
         let (windows, input, output) = (Arc::clone(&sliding.windows), sliding.input.schema(), sliding.planned.schema());
         let (order, flag) = (windows.order.clone()?, windows.only?);
         let (time, keys) = sort.split_last()?;
         let by: Vec<_> = keys.iter().map(|key| Arc::clone(&key.expr)).collect();
         let same_keys = by.iter().all(|key| windows.by.contains(key)) && windows.by.iter().all(|key| by.contains(key));
-        // The dictionaries of all batches may have more values than their keys can count.
+        // Concatenating the dictionaries of all batches could overflow their key type.
         let coded = input.flattened_fields().iter().any(|field| matches!(field.data_type(), DataType::Dictionary(..)));
         if by.is_empty() || !same_keys || !order.is(time) || coded || windows.frames.iter().any(|frame| frame.by_rows) {
             return None;
@@ -77,18 +80,18 @@ impl Shape {
         Some(Self { windows, sort: sort.clone(), input, output, keys, order, flag, arguments, reads })
     }
 
-    /// The rows whose flag is true.
+    /// Returns the mask of rows whose flag is true.
     fn marks(&self, rows: &RecordBatch) -> BooleanBuffer {
         let flags = rows.column(self.flag).as_boolean();
         flags.nulls().map_or_else(|| flags.values().clone(), |nulls| flags.values() & nulls.inner())
     }
 
-    /// The places of rows in time.
+    /// Returns the time of each row as an `i64` position.
     fn times(&self, rows: &RecordBatch) -> Result<ScalarBuffer<i64>> {
         Ok(self.order.places(&evaluated(&self.order.expr, rows)?)?.at)
     }
 
-    /// The times that frames of some rows reach; absent without rows.
+    /// Returns the time range covered by the frames of `marked_rows`, or `None` if there are no rows.
     fn reach(&self, asking: &[Asking]) -> Option<RangeInclusive<i64>> {
         let times = || asking.iter().map(|row| row.at);
         let (first, last) = times().min().zip(times().max())?;
@@ -96,7 +99,7 @@ impl Shape {
         Some(starts.min()?..=last)
     }
 
-    /// The arguments of some rows; of those that are only counted, just where they are null.
+    /// Evaluates the arguments. For an argument that is only counted, retains just its null mask.
     fn arguments(&self, rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
         let argument = |(at, argument)| {
             let column = evaluated(argument, rows)?;
@@ -110,7 +113,7 @@ impl Shape {
     }
 }
 
-/// Whether hashes and sorts take the same values for equal.
+/// Returns whether hashing and sorting agree on which values of this type are equal.
 fn is_key(kind: &DataType) -> bool {
     kind.is_integer() || kind.is_string() || matches!(kind, DataType::Boolean | DataType::Date32 | DataType::Decimal128(..))
 }
@@ -119,23 +122,23 @@ fn evaluated(expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Result<ArrayRe
     expr.evaluate(rows)?.into_array(rows.num_rows())
 }
 
-/// How many rows an entity has.
+/// The row counts of one entity.
 #[derive(Clone, Copy, Default)]
 struct Count {
     rows: u32,
     marked: u32,
 }
 
-/// The rows that have come.
+/// The buffered input of one task.
 pub(super) struct Gathered {
     shape: Arc<Shape>,
     memory: MemoryReservation,
-    /// What the rows take and will take.
+    /// The estimated memory that the rows use now and will use during processing.
     bytes: usize,
     rows: usize,
-    /// Each with the entities of its rows.
+    /// The input batches, each with the entity ID of every row.
     batches: Vec<(RecordBatch, Vec<u32>)>,
-    /// For each column, the longest piece of it that held nothing but nulls.
+    /// For each column, the longest all-null array seen so far.
     blanks: Vec<Option<ArrayRef>>,
     entities: Entities,
     counts: Vec<Count>,
@@ -147,7 +150,7 @@ impl Gathered {
         Ok(Self { shape, memory, bytes: 0, rows: 0, batches: Vec::new(), blanks, entities, counts: Vec::new() })
     }
 
-    /// Takes rows in. False if all must be sorted after all.
+    /// Buffers a batch. Returns false if the operator must fall back to sorting.
     pub(super) fn add(&mut self, rows: RecordBatch) -> Result<bool> {
         if rows.num_rows() == 0 {
             return Ok(true);
@@ -175,25 +178,27 @@ impl Gathered {
         Ok(goes_on && self.reserve(0))
     }
 
-    /// Whether there is memory for what has come, and so much more.
+    /// Tries to reserve memory for the buffered rows plus `more` bytes.
     fn reserve(&mut self, more: usize) -> bool {
         let bytes = self.bytes + self.entities.bytes() + self.counts.len() * ENTITY_BYTES + more;
         bytes <= MOST_BYTES && self.memory.try_resize(bytes).is_ok()
     }
 
-    /// Rows of a pile, about.
+    /// Returns the target number of rows per bucket.
     fn pile_rows(&self, step: usize) -> usize {
         (2 * step).max(self.rows.div_ceil(MOST_PILES)).min(MOST_SEATS)
     }
 
-    /// Whether the largest pile can be worked on, too, now that all rows have come. An entity is never cut.
+    /// Tries to reserve the memory to process the largest bucket, after all rows have been buffered. An entity is never
+    /// split across buckets.
     pub(super) fn has_room(&mut self, step: usize) -> bool {
         let asked = self.counts.iter().filter(|count| count.marked > 0);
         let rows = asked.map(|count| count.rows as usize + self.pile_rows(step)).max().unwrap_or(0).min(self.rows);
         self.reserve(rows * (COPIES * self.bytes / self.rows.max(1) + WORK_BYTES))
     }
 
-    /// The same rows with columns of nulls that all batches share: each table of a timeline has those of all others.
+    /// Replaces all-null columns with slices of one shared array. This saves memory for a union of tables, in which
+    /// each table has null columns for all the others.
     fn lean(&mut self, rows: &RecordBatch) -> Result<RecordBatch> {
         let shared = |(column, blank): (&ArrayRef, &mut Option<ArrayRef>)| match blank {
             _ if column.null_count() < column.len() => Arc::clone(column),
@@ -203,12 +208,13 @@ impl Gathered {
         Ok(RecordBatch::try_new(rows.schema(), rows.columns().iter().zip(&mut self.blanks).map(shared).collect())?)
     }
 
-    /// The rows as they came; whoever takes them counts their memory.
+    /// Returns the buffered batches in their original order. The caller must account for their memory.
     pub(super) fn given_up(self) -> Vec<RecordBatch> {
         self.batches.into_iter().map(|(rows, _)| rows).collect()
     }
 
-    /// The marked rows with their windows, in the order of the sort; a batch is made of about twice `step` rows.
+    /// Returns an iterator over the marked rows and their window results, in sort order. Each output batch is computed
+    /// from about `2 * batch_size` input rows.
     pub(super) fn swept(self, step: usize) -> Result<Sweep> {
         let pile_rows = self.pile_rows(step);
         let Self { shape, memory, batches, entities, counts, .. } = self;
@@ -233,7 +239,7 @@ impl Gathered {
     }
 }
 
-/// The seat of each entity that has marked rows, in piles of about `pile_rows` rows and in the order of the keys.
+/// Assigns a slot to each entity that has marked rows, in key order and in buckets of about `rows_per_bucket` rows.
 fn seats(shape: &Shape, entities: Entities, counts: &[Count], pile_rows: usize) -> Result<Vec<Seat>> {
     let mut seats = vec![Seat::NONE; counts.len()];
     if counts.is_empty() {
@@ -254,7 +260,8 @@ fn seats(shape: &Shape, entities: Entities, counts: &[Count], pile_rows: usize) 
     Ok(seats)
 }
 
-/// The events that have a seat and are within reach, in runs of about `run_rows` rows. Batches go as they are dealt, and their memory is used again.
+/// Partitions the events into buckets, in runs of about `run_rows` rows. Events without a slot or outside the time
+/// range are dropped. Each batch is freed once it is processed, so that its memory can be reused.
 fn dealt(
     shape: &Shape,
     batches: Vec<(RecordBatch, Vec<u32>)>,

@@ -1,6 +1,13 @@
-//! Windows that slide over sorted rows: `count` (of distinct values, too), `sum`, `avg`, `min` and `max` over frames that end at the row or before it, a pass over columns for
-//! each. DataFusion's own operators look up every frame and value by itself, which takes twenty times as long. They stay in plans as they are planned
-//! and sent; [`quick`](super::quick()) puts these in their place where a plan runs.
+//! Vectorized sliding window aggregates: `count`, `count(DISTINCT)`, `sum`, `avg`, `min` and `max`.
+//!
+//! They support frames that end at or before the current row, and compute each function in one pass over a column.
+//! DataFusion's window operators evaluate every frame and value separately, which takes twenty times as long. Plans are
+//! optimized and serialized with DataFusion's operators; [`substitute_operators`](super::substitute_operators())
+//! replaces them just before execution.
+//!
+//! There are two operators. `SlidingExec` streams over sorted input. `SweptExec` also replaces the sort below the
+//! window when results are needed only for *marked* rows, that is, rows with a true flag column. Point-in-time features
+//! have this form.
 
 mod calls;
 mod entities;
@@ -35,9 +42,10 @@ use crate::unary;
 use calls::Call;
 use frames::{Frame, Order};
 
-/// The same window computed column by column, where it can be.
+/// Returns a vectorized replacement for `node` if it is a supported window operator.
 pub(super) fn slid(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
-    // Ours claims nothing that has to be taken back, and filters look for it right below them.
+    // `SlidingExec` reports correct properties, so remove the `BeyondExec` above it. Filters also expect it directly
+    // below them.
     if let [input] = node.children()[..]
         && node.is::<BeyondExec>()
         && input.is::<SlidingExec>()
@@ -47,7 +55,8 @@ pub(super) fn slid(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPla
     SlidingExec::of(node).map(|sliding| Arc::new(sliding) as _)
 }
 
-/// A filter that keeps the rows that a column marks, over windows that are computed for these alone.
+/// Pushes a filter on a Boolean column into the [`SlidingExec`] below it, so that windows are computed only for the
+/// marked rows.
 pub(super) fn narrowed(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(None) };
     let Some(flag) = filter.predicate().downcast_ref::<Column>().map(Column::index) else { return Ok(None) };
@@ -65,32 +74,32 @@ pub(super) fn narrowed(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn E
     input.map(|input| Arc::clone(node).replace_children(vec![input], mode())).transpose()
 }
 
-/// What is computed.
+/// The window functions that one operator computes.
 #[derive(Debug, Clone)]
 struct Windows {
-    /// Rows with the same values are one partition; they stand side by side.
+    /// The `PARTITION BY` expressions. The rows of a partition are contiguous in the input.
     by: Vec<Arc<dyn PhysicalExpr>>,
-    /// What frames of times or numbers go by.
+    /// The `ORDER BY` column of `RANGE` frames.
     order: Option<Order>,
-    /// Each frame once.
+    /// The distinct frames of the calls.
     frames: Vec<Frame>,
     calls: Vec<Call>,
-    /// The column of the input that marks the rows for which it is asked; absent: all.
+    /// The index of the Boolean input column that marks the rows to compute, or `None` for all rows.
     only: Option<usize>,
 }
 
-/// Stands for a window operator of DataFusion's.
+/// A vectorized replacement for a DataFusion window operator.
 #[derive(Debug, Clone)]
 struct SlidingExec {
     input: Arc<dyn ExecutionPlan>,
-    /// The operator that was planned.
+    /// The original window operator.
     planned: Arc<dyn ExecutionPlan>,
     windows: Arc<Windows>,
     properties: Arc<PlanProperties>,
 }
 
 impl SlidingExec {
-    /// Absent where the node is no window operator, or has one function or frame that is not ours.
+    /// Returns `None` if `planned` is not a window operator, or has an unsupported function or frame.
     fn of(planned: &Arc<dyn ExecutionPlan>) -> Option<Self> {
         let (calls, input) = match (planned.downcast_ref::<WindowAggExec>(), planned.downcast_ref::<BoundedWindowAggExec>()) {
             (Some(node), _) => (node.window_expr(), node.input()),
@@ -101,13 +110,14 @@ impl SlidingExec {
         Some(Self { input: Arc::clone(input), planned: Arc::clone(planned), windows, properties: beyond_window(planned).ok()? })
     }
 
-    /// The planned operator over other rows.
+    /// Returns the original operator with a new input.
     fn over(&self, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         let mode = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
         Arc::clone(&self.planned).replace_children(vec![input], mode)
     }
 
-    /// The same for rows alone that a column of the input marks.
+    /// Returns an operator that computes only the rows marked by column `flag`, or `None` if that column is not
+    /// Boolean.
     fn only(&self, flag: usize) -> Option<Arc<dyn ExecutionPlan>> {
         let is_flag = self.input.schema().fields().get(flag).is_some_and(|field| *field.data_type() == DataType::Boolean);
         is_flag.then(|| swept::swept(self.clone().marked(flag)))
@@ -123,7 +133,7 @@ impl SlidingExec {
                 Some(flag) => sliding.marked(flag),
                 None => sliding,
             }),
-            None => internal_err!("a window became another over the same rows"),
+            None => internal_err!("the window operator is no longer supported after its input was replaced"),
         }
     }
 }

@@ -1,6 +1,8 @@
-//! Events on their way from the order in which they came to that of entities and times. To fetch each from among millions takes longer than all that is
-//! computed of it. So a run of them at a time is dealt to piles of some entities, and a pile is put in order when its turn has come: both within the caches
-//! of a core.
+//! A cache-friendly, two-pass bucket sort of events by entity and time.
+//!
+//! Random access to millions of events costs more than aggregating them. Events are therefore partitioned, one run at a
+//! time, into buckets that hold a few entities each. Each bucket is sorted just before it is processed. Both passes fit
+//! in the CPU caches.
 
 use std::ops::Range;
 
@@ -9,21 +11,21 @@ use arrow::buffer::NullBuffer;
 use arrow::compute::{concat, take_arrays};
 use datafusion::common::Result;
 
-/// Most bits of a time that events are counted by before they are compared.
+/// The maximum number of high bits of the time that the counting sort uses.
 const MOST_BITS: u32 = 16;
-/// Places by which the events of an entity may be moved one by one, on average, before they are sorted.
+/// The average number of moves per event after which insertion sort falls back to a general sort.
 const MOVES: usize = 4;
 
-/// Most piles, and most entities of one.
+/// The maximum number of buckets, and of entities per bucket.
 pub(super) const MOST_PILES: usize = 512;
 pub(super) const MOST_SEATS: usize = 1 << 22;
 
-/// Where the events of an entity go: a pile, and a number among its entities.
+/// The location of an entity's events: a bucket, and an index among the entities of that bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Seat(u32);
 
 impl Seat {
-    /// Of events that nobody asks for; its pile is behind all others.
+    /// The slot of events that are not needed. Its bucket comes after all others.
     pub(super) const NONE: Self = Self::new(MOST_PILES, 0);
 
     pub(super) const fn new(pile: usize, number: usize) -> Self {
@@ -39,24 +41,24 @@ impl Seat {
     }
 }
 
-/// A run of events, pile behind pile.
+/// A run of events, grouped by bucket.
 pub(super) struct Dealt {
     seats: Vec<Seat>,
     at: Vec<i64>,
     arguments: Vec<ArrayRef>,
-    /// Where each pile begins, and the last one ends.
+    /// The start offset of each bucket, followed by the end of the last.
     starts: Vec<u32>,
 }
 
-/// The events of some entities in order.
+/// The events of one bucket, sorted by entity and time.
 pub(super) struct Pile {
-    /// Where those of each entity begin, and those of the last one end.
+    /// The start offset of each entity's events, followed by the end of the last.
     starts: Vec<u32>,
     pub(super) at: Vec<i64>,
     pub(super) arguments: Vec<ArrayRef>,
 }
 
-/// Where each of `count` classes begins, and the last one ends, among things that are sorted by them.
+/// Returns the counting sort offsets of `count` classes: the start of each class, followed by the end of the last.
 fn starts(classes: impl Iterator<Item = usize>, count: usize) -> Vec<u32> {
     let mut starts = vec![0u32; count + 1];
     classes.for_each(|class| starts[class] += 1);
@@ -65,20 +67,21 @@ fn starts(classes: impl Iterator<Item = usize>, count: usize) -> Vec<u32> {
     starts
 }
 
-/// The next place of a class.
+/// Returns the next free position of a class and advances its cursor.
 fn next(places: &mut [u32], class: usize) -> usize {
     places[class] += 1;
     places[class] as usize - 1
 }
 
-/// Columns of the same types, one behind the other.
+/// Concatenates the corresponding columns of `parts`.
 pub(super) fn joined(parts: &[Vec<ArrayRef>]) -> Result<Vec<ArrayRef>> {
     let column = |at: usize| Ok(concat(&parts.iter().map(|part| part[at].as_ref()).collect::<Vec<&dyn Array>>())?);
     (0..parts.first().map_or(0, Vec::len)).map(column).collect()
 }
 
 impl Dealt {
-    /// Of events, column by column. Those without a seat are left out, and so are those whose arguments are all null: no function sees them.
+    /// Groups events by bucket. Drops events without a slot, and events whose arguments are all null, which no function
+    /// would count.
     pub(super) fn new(seats: &mut [Seat], at: &[i64], arguments: &[ArrayRef]) -> Result<Self> {
         let nulls: Option<Vec<NullBuffer>> = arguments.iter().map(|argument| argument.logical_nulls()).collect();
         if let Some(known) = nulls.and_then(|all| all.into_iter().map(NullBuffer::into_inner).reduce(|some, more| &some | &more))
@@ -95,7 +98,7 @@ impl Dealt {
 }
 
 impl Pile {
-    /// From all runs, the pile whose last seat is given.
+    /// Collects one bucket from all runs and sorts it. `last` is the bucket's last slot.
     pub(super) fn of(runs: &[Dealt], last: Seat) -> Result<Self> {
         let rows = |run: &Dealt| run.starts[last.pile()] as usize..run.starts[last.pile() + 1] as usize;
         let seats = runs.iter().map(|run| &run.seats[rows(run)]).collect::<Vec<_>>().concat();
@@ -104,6 +107,7 @@ impl Pile {
         let arguments = joined(&runs.iter().map(part).collect::<Vec<_>>())?;
         let starts = starts(seats.iter().map(|seat| seat.number()), last.number() + 1);
         let (mut places, mut at, mut order) = (starts.clone(), vec![0; came.len()], vec![0; came.len()]);
+        // Distribute the events to their entities in approximate time order, then finish sorting each entity's events.
         for row in roughly(&came) {
             let place = next(&mut places, seats[row as usize].number());
             (at[place], order[place]) = (came[row as usize], row);
@@ -114,13 +118,14 @@ impl Pile {
         Ok(Self { starts, at, arguments: take_arrays(&arguments, &UInt32Array::from(order), None)? })
     }
 
-    /// Where the events of an entity stand.
+    /// Returns the row range of an entity's events.
     pub(super) fn rows(&self, seat: Seat) -> Range<usize> {
         self.starts[seat.number()] as usize..self.starts[seat.number() + 1] as usize
     }
 }
 
-/// Numbers of the rows by the first bits in which their times differ.
+/// Returns the row indices in approximate time order, using a counting sort on the highest bits in which the times
+/// differ.
 fn roughly(at: &[i64]) -> Vec<u32> {
     let (first, last) = at.iter().fold((i64::MAX, i64::MIN), |(first, last), at| (first.min(*at), last.max(*at)));
     let bits = (at.len() / 4).max(2).ilog2().min(MOST_BITS);
@@ -131,7 +136,8 @@ fn roughly(at: &[i64]) -> Vec<u32> {
     order
 }
 
-/// Sorts times that are likely to be nearly in order, and their rows with them.
+/// Sorts nearly sorted times, and `rows` along with them. Uses insertion sort, and falls back to a general sort after
+/// too many moves.
 fn sort(at: &mut [i64], rows: &mut [u32]) {
     let (mut moves, mut done) = (0, 0);
     while let Some(more) = at[done..].windows(2).position(|pair| pair[0] > pair[1]) {
@@ -160,7 +166,7 @@ mod tests {
 
     use super::*;
 
-    /// Times that are spread evenly, that crowd beside the two ends of the axis, and that are all one.
+    /// Covers evenly spread times, times clustered between two extreme outliers, and identical times.
     #[test]
     fn piles_have_their_events_in_order_however_times_are_spread() {
         let spreads: [fn(i64) -> i64; 3] = [|n| n * 7919 % 1009, |n| [i64::MIN, i64::MAX, -n, -n, -n][n as usize % 5], |_| 5];

@@ -1,5 +1,7 @@
-//! Functions over a column that is at hand as a whole. What is made of it once serves all frames: counts and sums are differences, and extremes are found
-//! without a branch that depends on the values.
+//! Range aggregates over a column that is entirely in memory.
+//!
+//! Precomputed data is shared by all frames. Counts and sums are differences of prefix sums, and minimums and maximums
+//! are found without data-dependent branches.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -15,13 +17,13 @@ use super::calls::{Call, Function, numbers};
 use super::frames::Span;
 use crate::functions::extremes::of_ordered;
 
-/// The argument of some calls.
+/// An argument column with its precomputed prefix sums and sort keys.
 pub(super) struct Spanned<'a> {
     column: &'a ArrayRef,
-    /// With the number of values before each row and the end.
+    /// The null mask, with the prefix counts of non-null values. `None` if there are no nulls.
     nulls: Option<(NullBuffer, Vec<u32>)>,
     running: OnceCell<Option<Running>>,
-    /// What values are compared by, where that is a number.
+    /// The order-preserving integer keys of the values, if their type has them.
     keys: Option<Vec<i64>>,
 }
 
@@ -40,7 +42,8 @@ impl<'a> Spanned<'a> {
         Self { column, nulls, running: OnceCell::new(), keys: None }
     }
 
-    /// A call's values for frames whose ends only move on; `grows` says that they leave no row of their entity behind.
+    /// Evaluates `call` for frames whose bounds only move forward. `grows` is true if the frames start at the entity's
+    /// first row.
     pub(super) fn values(&mut self, call: &Call, spans: &[Span], grows: bool) -> Result<ArrayRef> {
         let found = match call.function {
             Function::Count => {
@@ -59,12 +62,12 @@ impl<'a> Spanned<'a> {
         self.nulls.as_ref().map_or((span.to - span.from) as u64, |(_, before)| u64::from(before[span.to] - before[span.from]))
     }
 
-    /// Null for frames without a value.
+    /// Returns a null mask in which frames without a non-null value are null.
     fn filled(&self, spans: &[Span]) -> Option<NullBuffer> {
         Some(NullBuffer::new(BooleanBuffer::collect_bool(spans.len(), |at| self.count(&spans[at]) > 0)))
     }
 
-    /// The values with `blank` in the place of nulls.
+    /// Replaces the values in null slots with `fill`.
     fn blanked<T: Copy>(&self, mut values: Vec<T>, blank: T) -> Vec<T> {
         if let Some((nulls, _)) = &self.nulls {
             (!nulls.inner()).set_indices().for_each(|row| values[row] = blank);
@@ -72,7 +75,8 @@ impl<'a> Spanned<'a> {
         values
     }
 
-    /// Absent where values are not finite, or lie too far apart.
+    /// Computes a result per frame from exact prefix sums. Returns `None` if the values are not finite or their
+    /// magnitudes differ too much.
     fn sums(&self, spans: &[Span], value: impl Fn(&Running, &Span) -> f64) -> Option<ArrayRef> {
         let values = self.column.as_primitive::<Float64Type>().values();
         let running = self.running.get_or_init(|| match self.nulls {
@@ -83,7 +87,8 @@ impl<'a> Spanned<'a> {
         Some(Arc::new(Float64Array::new(spans.iter().map(|span| value(running, span)).collect(), self.filled(spans))))
     }
 
-    /// The greatest of each frame once the bits `turned` are; absent where values are not compared as numbers.
+    /// Returns the maximum of each frame after XORing the keys with `flip_mask`, so a mask of all ones gives the
+    /// minimum. Returns `None` if the type has no integer keys.
     fn extremes(&mut self, spans: &[Span], turned: i64) -> Result<Option<ArrayRef>> {
         if self.keys.is_none() {
             self.keys = numbers(self.column)?;
@@ -100,8 +105,10 @@ impl<'a> Spanned<'a> {
     }
 }
 
-/// A frame is cut in two at a middle. The greatest from each row to the middle is noted once, from the back; that from the middle on is carried along. A
-/// frame that begins behind the middle moves it to its end. So a row is looked at twice at most (the queue of two stacks).
+/// Computes a sliding maximum with the two-stack queue algorithm, which reads each row at most twice.
+///
+/// Each frame is split at a midpoint. The suffix maximums up to the midpoint are computed once, and the maximum after
+/// it is updated incrementally. When a frame starts past the midpoint, the midpoint moves to that frame's end.
 fn greatest(keys: &[i64], turned: i64, spans: &[Span]) -> Vec<i64> {
     let (mut to_middle, mut middle, mut beyond, mut end) = (Vec::new(), 0, i64::MIN, 0);
     let of = |span: &Span| {

@@ -1,4 +1,5 @@
-//! Rows as they come, and those before them that frames still need.
+//! Streaming evaluation of sliding windows over sorted input. Only the earlier rows that later frames still need are
+//! retained.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,9 +16,11 @@ use super::Windows;
 use super::calls::State;
 use super::frames::{Block, Places, Span};
 
-/// Rows that are taken at a time, at least; and as many as are kept from before, so that these are not copied for a few.
+/// The minimum number of new rows to process at a time. At least as many new rows as retained rows are also required,
+/// which amortizes copying the retained rows.
 const LEAST: usize = 8192;
 
+/// Returns a stream of the rows of the sorted `input` with the window results appended.
 pub(super) fn over(input: SendableRecordBatchStream, windows: Arc<Windows>, schema: SchemaRef) -> SendableRecordBatchStream {
     let states = windows.calls.iter().map(super::Call::start).collect();
     let spans = vec![Span::default(); windows.frames.len()];
@@ -27,29 +30,29 @@ pub(super) fn over(input: SendableRecordBatchStream, windows: Arc<Windows>, sche
     Box::pin(RecordBatchStreamAdapter::new(schema, rows))
 }
 
-/// Columns, partitions among their rows, their places, and which of the known ones are wanted.
+/// The buffered columns, their window partitions, their `ORDER BY` positions, and the mask of wanted rows.
 type Given<'a> = (&'a [ArrayRef], &'a [Range<usize>], Option<&'a Places>, Option<&'a BooleanArray>);
 
 struct Sliding {
     input: SendableRecordBatchStream,
     windows: Arc<Windows>,
     schema: SchemaRef,
-    /// Rows whose frames are not known yet.
+    /// Rows whose frames are not complete yet.
     waiting: Vec<RecordBatch>,
     known: Known,
     ended: bool,
 }
 
-/// Rows that were given, as far as frames of later ones may hold them.
+/// Rows that were already emitted but may still fall into the frames of later rows.
 struct Known {
-    /// Partition, order and arguments.
+    /// The partition keys, the order column and the function arguments.
     columns: Vec<ArrayRef>,
     rows: usize,
-    /// Place of the first among all rows.
+    /// The global index of the first retained row.
     base: usize,
-    /// Place where the last one's partition began.
+    /// The global index at which the last row's partition starts.
     began: usize,
-    /// Frames of the last one.
+    /// The frame bounds of the last row.
     spans: Vec<Span>,
     states: Vec<State>,
 }
@@ -72,7 +75,7 @@ impl Sliding {
         Ok(None)
     }
 
-    /// The rows whose frames are known, with what was computed; the others wait.
+    /// Returns the rows whose frames are complete, with their window results. The other rows stay in `waiting`.
     fn take(&mut self, rows: RecordBatch) -> Result<Option<RecordBatch>> {
         let (windows, before) = (Arc::clone(&self.windows), self.known.rows);
         let columns = self.known.followed_by(&windows, &rows)?;
@@ -102,13 +105,13 @@ impl Sliding {
     }
 }
 
-/// The rows that a flag marks, and the last one in any case: frames go on from there.
+/// Returns the mask of marked rows. The last row is always included, because the next chunk continues from its frame.
 fn wanted(rows: &RecordBatch, flag: usize) -> BooleanArray {
     let (flags, last) = (rows.column(flag).as_boolean(), rows.num_rows() - 1);
     (0..rows.num_rows()).map(|row| Some(row == last || (flags.is_valid(row) && flags.value(row)))).collect()
 }
 
-/// Where the last row's peers begin: there may be more of them.
+/// Returns the index of the last row's first peer. These rows must wait, because the next batch may contain more peers.
 fn last_peers(partitions: &[Range<usize>], places: Option<&Places>, all: usize) -> usize {
     let (Some(last), Some(places)) = (partitions.last(), places) else { return all };
     let same = places.at[last.clone()].iter().rev().take_while(|at| **at == places.at[all - 1]).count();
@@ -116,7 +119,7 @@ fn last_peers(partitions: &[Range<usize>], places: Option<&Places>, all: usize) 
 }
 
 impl Known {
-    /// The columns of the known rows and of new ones behind them.
+    /// Returns the retained columns with those of `rows` appended.
     fn followed_by(&self, windows: &Windows, rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
         let order = windows.order.iter().map(|order| &order.expr);
         let arguments = windows.calls.iter().map(|call| &call.argument);
@@ -148,7 +151,8 @@ impl Known {
         let values = values.collect::<Result<Vec<_>>>()?;
         let last = partitions.iter().find(|partition| partition.contains(&(end - 1)));
         self.began = last.filter(|partition| partition.start > 0).map_or(self.began, |partition| base + partition.start);
-        // The last row stays in any case: it says whether its partition goes on.
+        // Drop the rows that no frame needs any more. Always retain the last row, to detect whether its partition
+        // continues.
         let needed = windows
             .frames
             .iter()

@@ -1,4 +1,4 @@
-//! The windows of marked rows, for one pile of entities after the other.
+//! Computes the window results of marked rows, one bucket of entities at a time.
 
 use std::sync::Arc;
 
@@ -12,22 +12,22 @@ use super::gathered::Shape;
 use super::piles::{Dealt, Pile, Seat};
 use super::spanned::Spanned;
 
-/// A marked row.
+/// A row for which window results are needed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Asking {
     pub(super) seat: Seat,
     pub(super) at: i64,
-    /// Its number among the marked ones.
+    /// The row's index among the marked rows.
     pub(super) row: u32,
 }
 
-/// Gives a batch for each pile.
+/// An iterator that yields one result batch per bucket.
 pub(super) struct Sweep {
     pub(super) shape: Arc<Shape>,
     pub(super) _memory: MemoryReservation,
     pub(super) runs: Vec<Dealt>,
     pub(super) marked: RecordBatch,
-    /// Those that are still to come, by seat and time.
+    /// The marked rows that remain to be processed, sorted by slot and time.
     pub(super) asking: std::vec::IntoIter<Asking>,
 }
 
@@ -45,7 +45,7 @@ impl Iterator for Sweep {
 }
 
 impl Sweep {
-    /// All marked rows of a pile, with their windows.
+    /// Returns the marked rows of one bucket with their window results appended.
     fn batch(&self, asking: &[Asking]) -> Result<RecordBatch> {
         let (shape, frames, last) = (&self.shape, &self.shape.windows.frames, asking[asking.len() - 1].seat);
         let pile = Pile::of(&self.runs, last)?;
@@ -64,12 +64,12 @@ impl Sweep {
         Ok(RecordBatch::try_new(Arc::clone(&shape.output), columns)?)
     }
 
-    /// For each frame, where it stands for each row.
+    /// Returns the bounds of each frame for each marked row, found by binary search.
     fn spans(&self, pile: &Pile, asking: &[Asking]) -> Vec<Vec<Span>> {
         let (order, frames) = (&self.shape.order, &self.shape.windows.frames);
         let mut all: Vec<Vec<Span>> = Vec::new();
         for frame in frames {
-            // Most frames end alike.
+            // Most frames have the same end offset, so reuse the end bounds of an earlier frame.
             let alike = frames.iter().zip(&all).find(|(other, _)| other.end == frame.end).map(|(_, spans)| spans);
             let span = |(at, row): (usize, &Asking)| {
                 let own = pile.rows(row.seat);

@@ -1,5 +1,7 @@
-//! Windows for marked rows without the sort below them, as long as the rows of a task fit its memory. If they do not, those that have come
-//! and all others go through the sort after all, which can spill.
+//! Sort-free window evaluation for marked rows.
+//!
+//! The operator replaces both the window and the sort below it, as long as the task's input fits in memory. Otherwise
+//! it passes the buffered and remaining rows to a regular sort, which can spill.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -22,10 +24,10 @@ use super::SlidingExec;
 use super::gathered::{Gathered, Shape};
 use crate::unary;
 
-/// What its memory is counted under.
+/// The name of this operator's consumer in the memory pool.
 pub(super) const CONSUMER: &str = "rows of windows";
 
-/// The windows and the sort below them as one node, where they can be.
+/// Fuses `sliding` and the sort below it into one operator if possible, and otherwise returns `sliding`.
 pub(super) fn swept(sliding: SlidingExec) -> Arc<dyn ExecutionPlan> {
     let sort = sliding.input.downcast_ref::<SortExec>().filter(|sort| sort.fetch().is_none());
     let found = sort.and_then(|sort| Some((Shape::of(&sliding, sort.expr())?, Arc::clone(sort.input()))));
@@ -35,11 +37,11 @@ pub(super) fn swept(sliding: SlidingExec) -> Arc<dyn ExecutionPlan> {
     }
 }
 
-/// Stands for windows and their sort.
+/// Replaces a [`SlidingExec`] and the `SortExec` below it.
 #[derive(Debug)]
 struct SweptExec {
     input: Arc<dyn ExecutionPlan>,
-    /// The windows over the sort over the input.
+    /// The replaced operators: the window over the sort over `input`.
     sliding: SlidingExec,
     shape: Arc<Shape>,
 }
@@ -91,13 +93,13 @@ async fn over(
         let none = RecordBatchStreamAdapter::new(Arc::clone(&shape.input), stream::empty());
         return sorted(gathered.given_up(), Box::pin(none), &shape, context);
     }
-    // What it has read is not needed any more.
+    // Release the resources of the exhausted input before computing the results.
     drop(input);
     let rows = gathered.swept(step)?;
     Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&shape.output), stream::iter(rows))))
 }
 
-/// The way that was planned.
+/// Sorts the buffered rows (`first`) and the remaining input, then evaluates the windows as a stream.
 fn sorted(
     first: Vec<RecordBatch>,
     rest: SendableRecordBatchStream,
@@ -112,7 +114,7 @@ fn sorted(
     Ok(super::stream::over(rows, Arc::clone(&shape.windows), Arc::clone(&shape.output)))
 }
 
-/// Rows that are on their way, as a table that is read once.
+/// Adapts a partially consumed stream to a table partition that can be read once.
 struct Begun {
     schema: SchemaRef,
     rows: Mutex<Option<SendableRecordBatchStream>>,
@@ -120,7 +122,7 @@ struct Begun {
 
 impl fmt::Debug for Begun {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Begun")
+        f.write_str("OneShotPartition")
     }
 }
 

@@ -1,4 +1,4 @@
-//! The same rows as DataFusion's own operators give.
+//! Tests that the vectorized window operators return the same rows as DataFusion's.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::fmt;
@@ -23,7 +23,7 @@ use crate::session::create_session;
 use crate::sql::{TableShape, plan};
 use crate::stores::{StoreOptions, Stores};
 
-/// Rows of some keys, one of which has most; with nulls everywhere, equal times, NaN and infinities.
+/// Generates rows with skewed keys, nulls in every column, duplicate times, NaN and infinities.
 fn rows(count: usize) -> RecordBatch {
     let mut state = 9u64;
     let mut draw = |most: u64| {
@@ -59,7 +59,7 @@ fn session(batch: &RecordBatch) -> (SessionContext, TableShape) {
     (session, TableShape { name: "t".into(), schema: batch.schema(), provider: Some(table) })
 }
 
-/// What both ways give, and whether ours was taken.
+/// Returns DataFusion's result, the vectorized result, and whether the vectorized operator was used.
 async fn both(batch: &RecordBatch, calls: &str) -> (String, String, bool) {
     asked(batch, &format!("SELECT *, {calls} FROM t")).await
 }
@@ -86,12 +86,12 @@ async fn asked(batch: &RecordBatch, sql: &str) -> (String, String, bool) {
 const CALLS: &str = "count(x) OVER w, sum(x) OVER w, avg(x) OVER w, min(x) OVER w, max(x) OVER w, sum(n) OVER w, max(n) OVER w, \
                      min(t) OVER w, min(s) OVER w, max(s) OVER w, count(*) OVER w";
 
-/// DataFusion takes long for these.
+/// These calls are slow in DataFusion.
 const DISTINCT: &str = "count(DISTINCT x) OVER w, count(DISTINCT n) OVER w, count(DISTINCT s) OVER w";
 
 #[tokio::test]
 async fn frames_give_what_datafusion_gives() {
-    // More rows than are taken at a time; a tenth of them where frames are many.
+    // The large input spans more than one chunk. The small one keeps the remaining cases fast.
     let (many, some) = (rows(9_000), rows(2_000));
     for (batch, window) in [
         (&many, "PARTITION BY k ORDER BY t RANGE BETWEEN INTERVAL '7 days' PRECEDING AND CURRENT ROW"),
@@ -151,11 +151,11 @@ async fn other_windows_are_left_alone() {
     }
 }
 
-/// Memory without end for all but rows that are gathered for windows.
+/// A memory pool that limits only the window input buffer.
 #[derive(Debug)]
 struct Stingy {
     most_bytes: usize,
-    /// Whether a sort has asked.
+    /// Whether a sort has requested memory.
     sorted: AtomicBool,
 }
 
@@ -187,7 +187,7 @@ impl MemoryPool for Stingy {
     }
 }
 
-/// The plan of a section `history` for two tasks. Some rows are at the very time of an event, some are there twice.
+/// Plans a `history` section for two partitions. Some rows have exactly the time of an event, and some are duplicated.
 async fn history(section: &str) -> Arc<dyn ExecutionPlan> {
     let tables = "{r: {path: r.parquet, time: t}, e: {path: e.parquet, time: t}}";
     let text = format!("version: 1\nname: h\ntables: {tables}\nhistory: {{rows: r, {section}}}\nwrite: {{prepared: out/}}\n");
@@ -203,7 +203,8 @@ async fn history(section: &str) -> Arc<dyn ExecutionPlan> {
     state.create_physical_plan(&query.plan).await.unwrap()
 }
 
-/// The keys and times of each task in their order, all rows in none, and whether a sort ran.
+/// Runs `plan`. Returns each partition's keys and times in output order, all rows as sorted lines, and whether a sort
+/// ran.
 async fn given(plan: Arc<dyn ExecutionPlan>, by: &[usize], most_bytes: usize) -> (Vec<RecordBatch>, Vec<String>, bool) {
     let pool = Arc::new(Stingy { most_bytes, sorted: AtomicBool::new(false) });
     let runtime = RuntimeEnvBuilder::new().with_memory_pool(Arc::<Stingy>::clone(&pool)).build_arc().unwrap();
@@ -219,10 +220,10 @@ async fn given(plan: Arc<dyn ExecutionPlan>, by: &[usize], most_bytes: usize) ->
 #[tokio::test]
 async fn histories_are_swept_or_sorted_to_what_datafusion_gives() {
     for (section, by) in [
-        // That of bench/history.
+        // The section that `bench/history` uses.
         ("by: k, windows: [7d, 30d, 90d], e: {count: true, sum: x, max: x}", vec![0, 1]),
         ("by: s, windows: [30d, all], e: {mean: [x, n], sum: n, distinct: k, last: n, since: true}", vec![4, 1]),
-        // Whole numbers and times, whose sums are all finite; no frame reaches all events.
+        // Integers and timestamps, whose sums are always finite. No frame covers all events.
         ("by: k, windows: [12h, 3d], e: {count: true, mean: n, min: [n, t, x], max: [n, t, x], sum: n}", vec![0, 1]),
         ("by: [s, k], windows: [90d], e: {min: x, lag: {n: [1d]}}", vec![4, 0, 1]),
     ] {

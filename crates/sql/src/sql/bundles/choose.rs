@@ -24,13 +24,13 @@ use crate::sql::walk::walk;
 use crate::sql::{TableShape, ViewText};
 use crate::types::WIDE_COLUMNS;
 
-/// Shorter runs of columns are not worth a bundle.
+/// The minimum number of columns in a bundle. Shorter runs are not worth bundling.
 const MIN_COLUMNS: usize = 4;
 
 /// The bundles of a query and its views.
 #[derive(Debug)]
 pub(in crate::sql) struct ColumnBundles {
-    /// The columns of each bundle, by the first of them.
+    /// The columns of each bundle, keyed by its first column.
     runs: HashMap<String, Vec<String>>,
     usage: NameUsage,
 }
@@ -118,7 +118,7 @@ impl ColumnBundles {
 fn column_order(usage: &NameUsage, table: &str, schema: &Schema) -> Vec<usize> {
     let mut order: Vec<usize> = (0..schema.fields().len()).collect();
     if order.len() >= WIDE_COLUMNS && !usage.order_sensitive.contains(table) {
-        // The longest list decides. Columns that no list has come last.
+        // The longest list determines the order. Columns that are in no list come last.
         let mut lists: Vec<&Vec<String>> = usage.lists.iter().collect();
         lists.sort_by_key(|list| Reverse(list.len()));
         let mut ranks = HashMap::new();
@@ -137,7 +137,7 @@ fn may_read(usage: &NameUsage, name: &str) -> bool {
 
 /// Returns the columns that cannot be in a bundle.
 fn find_separate_columns<'a>(tables: &[&'a TableShape], usage: &'a NameUsage, lists: &[Vec<&'a str>]) -> HashSet<&'a str> {
-    // Columns that may be meant by a position.
+    // Columns that a position, as in `ORDER BY 3`, may refer to.
     let mut separate: HashSet<&str> = lists.iter().flat_map(|list| list.iter().copied().take(usage.highest_position)).collect();
     // Columns that are used outside SELECT lists, or in expressions.
     let mut listed = HashMap::<&str, usize>::new();

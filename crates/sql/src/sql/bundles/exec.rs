@@ -24,7 +24,7 @@ use crate::{batches, unary};
 /// Input columns that become one output column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnRun {
-    /// The name of the bundle, or `None` for a single column that stays as it is.
+    /// The name of the bundle, or `None` for a single column that is passed through.
     pub(super) bundle: Option<String>,
     /// The positions of the columns in the input.
     pub(super) positions: Vec<usize>,
@@ -38,12 +38,12 @@ pub enum BatchLayout {
     Bundled(Vec<ColumnRun>),
     /// Each bundle is replaced by its columns.
     Flat,
-    /// The same, with every column converted to the type that prepared rows have.
+    /// Like `Flat`, with every column cast to the type that it has in prepared rows.
     Prepared,
 }
 
 impl BatchLayout {
-    /// Returns the schema of the output for that of the input.
+    /// Returns the output schema for the given input schema.
     pub(super) fn output_schema(&self, input: &Schema) -> Result<SchemaRef> {
         match self {
             Self::Bundled(runs) => {
@@ -156,7 +156,8 @@ impl ExecutionPlan for BundleExec {
         vec![ChildStats::At(partition)]
     }
 
-    /// Always states a size in bytes if the rows are known: DataFusion and Ballista would take a bundle for one small value.
+    /// Always reports a size in bytes if the row count is known. DataFusion and Ballista would otherwise estimate a
+    /// bundle as one small value.
     fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
         let [input] = inputs else { return internal_err!("BundleExec has one input") };
         let schema = self.schema();

@@ -1,6 +1,8 @@
-//! Finds the names that SQL texts use only as bare items of SELECT lists, or not at all.
+//! Name usage analysis: finds the names that a query and its views use only as bare items of SELECT lists, or not at
+//! all.
 //!
-//! Names are counted among the tokens, so a use in any clause is noticed, also in one that this file does not know.
+//! Names are counted in the token stream, so a use in any clause is detected, even in a clause that this module does
+//! not know.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
@@ -25,12 +27,12 @@ pub(super) struct NameUsage {
     pub(super) lists: Vec<Vec<String>>,
     /// Whether a SELECT list has a `*`.
     pub(super) has_wildcard: bool,
-    /// The words of the texts that have a `*` or a window. Only such a text can depend on the order of the columns of a table
-    /// that it names: `*` returns them in that order, and a window breaks ties in it.
+    /// The words of the statements that have a `*` or a window. Only such a statement can depend on the column order of
+    /// a table that it names: `*` returns the columns in that order, and a window uses it to break ties.
     pub(super) order_sensitive: HashSet<String>,
     /// The highest position in clauses such as `ORDER BY 3`, or 0.
     pub(super) highest_position: usize,
-    /// Whether a `*` leaves columns out, which moves the others to lower positions.
+    /// Whether a `*` excludes columns, which moves the others to lower positions.
     has_exclusion: bool,
 }
 

@@ -1,5 +1,7 @@
-//! Aggregates: those that depend on the order of their rows get a total one, approximations become exact, and what is
-//! not known to be reproducible is refused.
+//! Determinism rules for aggregates.
+//!
+//! Order-sensitive aggregates get a total order, approximate aggregates are replaced by exact ones, and aggregates that
+//! are not known to be deterministic are rejected.
 
 use std::sync::Arc;
 
@@ -19,7 +21,7 @@ use crate::optimizer::restore;
 /// Aggregates whose result depends on the order of their rows.
 pub(super) const ORDERED: [&str; 5] = ["array_agg", "string_agg", "first_value", "last_value", "nth_value"];
 
-/// Aggregates that give the same for their rows in any order and any grouping, floats included.
+/// Aggregates whose result does not depend on row order or partitioning, even for floats.
 const COMMUTATIVE: [&str; 33] = [
     "approx_distinct",
     "ascending_array",
@@ -56,17 +58,17 @@ const COMMUTATIVE: [&str; 33] = [
     "var_pop",
 ];
 
-/// What is done with an aggregate function.
+/// The way an aggregate function is made deterministic.
 pub(super) enum Kind {
-    /// Any order gives the same.
+    /// The result does not depend on row order.
     Commutative,
-    /// It needs a total order.
+    /// The function needs a total order.
     Ordered,
-    /// Another function says the same exactly; it takes the first so many arguments.
+    /// The function is replaced by this exact one, which takes the given number of leading arguments.
     Exact(Arc<AggregateUDF>, usize),
 }
 
-/// What is done with an aggregate function, by its name.
+/// Classifies an aggregate function by name, or rejects it.
 pub(super) fn kind(name: &str) -> Result<Kind> {
     match name {
         _ if ORDERED.contains(&name) => Ok(Kind::Ordered),
@@ -76,14 +78,14 @@ pub(super) fn kind(name: &str) -> Result<Kind> {
         "approx_median" => Ok(Kind::Exact(median::median_udaf(), 1)),
         "approx_percentile_cont" => Ok(Kind::Exact(functions::percentile::percentile_cont(), 2)),
         "approx_percentile_cont_with_weight" => refuse(
-            "`approx_percentile_cont_with_weight` depends on the order in which its parts are merged",
-            "use percentile_cont over rows that stand as often as their weight says",
+            "`approx_percentile_cont_with_weight` depends on the order in which partial results are merged",
+            "use percentile_cont, with each row repeated according to its weight",
         ),
-        other => refuse(format!("the aggregate `{other}` is not known to give the same on every run"), "use another one"),
+        other => refuse(format!("the aggregate `{other}` is not known to be deterministic"), "use a different aggregate"),
     }
 }
 
-/// Applies the rules to the functions of an aggregate node. Names and types of its columns stay.
+/// Applies the rules to the functions of an aggregate node, preserving its column names and types.
 pub(super) fn rewrite(node: Aggregate) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new_for_projection();
     let mut exprs = Vec::with_capacity(node.aggr_expr.len());
@@ -107,7 +109,7 @@ fn function(expr: Expr, node: &Aggregate) -> Result<Expr> {
     intervals::aggregated(&mut call, node.input.schema())?;
     match kind(call.func.name())? {
         Kind::Commutative if call.func.name() == "avg" => {
-            // Of a column that is NULL in every row and has no type.
+            // Give an untyped `NULL` argument a type, because `avg` cannot accumulate it otherwise.
             for argument in &mut call.params.args {
                 if argument.get_type(node.input.schema())?.is_null() {
                     *argument = cast(std::mem::take(argument), DataType::Float64);
@@ -124,7 +126,8 @@ fn function(expr: Expr, node: &Aggregate) -> Result<Expr> {
     Ok(Expr::AggregateFunction(call))
 }
 
-/// Rows that agree in the order and in the arguments are interchangeable to the function.
+/// Makes the call's ORDER BY total by appending its arguments. Rows that still tie are interchangeable for the
+/// function.
 fn order(call: &mut AggregateFunction, node: &Aggregate) -> Result<()> {
     if call.params.order_by.is_empty() {
         let name = call.func.name();
@@ -134,7 +137,7 @@ fn order(call: &mut AggregateFunction, node: &Aggregate) -> Result<()> {
             format!("write {name}({distinct}x … ORDER BY x …)"),
         );
     }
-    // A second mention of an expression orders nothing, and the engine stumbles over it.
+    // Remove duplicate sort keys: they have no effect, and DataFusion fails on them.
     let mut seen = Vec::new();
     call.params.order_by.retain(|s| match seen.contains(&s.expr) {
         true => false,

@@ -1,4 +1,5 @@
-//! Arithmetic over numbers by a function that knows of overflow and of one NaN: [`crate::functions::arithmetic`].
+//! Replaces numeric operators with the overflow-checked, NaN-canonicalizing function in
+//! [`crate::functions::arithmetic`].
 
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result};
@@ -7,11 +8,11 @@ use datafusion::logical_expr::{Expr, ExprSchemable};
 
 use crate::functions::arithmetic::calculate;
 
-/// An expression with the function in the place of operators.
+/// Replaces the arithmetic operators in `expr` with `calculate` calls.
 pub(super) fn checked(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|expr| {
         let Expr::BinaryExpr(BinaryExpr { left, op, right }) = &expr else { return Ok(Transformed::no(expr)) };
-        // An expression without a type is the planner's to refuse.
+        // Leave expressions with type errors for the planner to report.
         let (Ok(a), Ok(b)) = (left.get_type(schema), right.get_type(schema)) else { return Ok(Transformed::no(expr)) };
         Ok(match calculate(*op, (left, &a), (right, &b)) {
             Some(call) => Transformed::yes(call),

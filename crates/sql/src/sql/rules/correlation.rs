@@ -24,12 +24,12 @@ use datafusion::logical_expr::{
 use super::refuse;
 use super::subqueries::is_subquery_in;
 
-/// Whether the consumer of a subquery can tell one row from several equal ones.
+/// Specifies whether duplicate rows of a subquery affect its consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DuplicateRows {
-    /// It can, like an aggregate or a lateral join.
+    /// Duplicates change the result, as for an aggregate or a lateral join.
     Matter,
-    /// It cannot, like IN and EXISTS.
+    /// Duplicates have no effect, as for IN and EXISTS.
     Ignored,
 }
 
@@ -180,7 +180,8 @@ impl KeyNamer {
     }
 }
 
-/// Names the operator if predicates cannot move above it. `can_group` says whether it may be evaluated per key value.
+/// Returns a description of the operator if predicates cannot be moved above it. `can_group` is true if it may be
+/// evaluated per key value.
 fn obstacle(plan: &LogicalPlan, can_group: bool) -> Option<&'static str> {
     match plan {
         LogicalPlan::Aggregate(aggregate) => match aggregate.group_expr[..] {

@@ -1,4 +1,4 @@
-//! DISTINCT ON keeps the first row of each key: which one that is must not be chance.
+//! Makes DISTINCT ON deterministic. It keeps the first row of each key, so the order must be total.
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
@@ -7,12 +7,12 @@ use datafusion::logical_expr::{Distinct, DistinctOn, LogicalPlan};
 use super::refuse;
 use super::ties::break_by_exprs;
 
-/// Breaks the ties of its order by what is selected, or refuses it without an order.
+/// Breaks ties in the ORDER BY with the selected expressions. Rejects DISTINCT ON without ORDER BY.
 pub(super) fn rewrite(mut node: DistinctOn) -> Result<Transformed<LogicalPlan>> {
     let Some(order) = &mut node.sort_expr else {
         return refuse(
             "DISTINCT ON without ORDER BY keeps arbitrary rows",
-            "add ORDER BY with the expressions of ON first, then what decides which row is kept",
+            "add an ORDER BY that starts with the ON expressions, followed by the keys that determine which row is kept",
         );
     };
     break_by_exprs(order, &node.select_expr, node.input.schema())?;

@@ -1,4 +1,4 @@
-//! `GROUPING SETS ((), ())` is one row for each set: the planner groups by nothing and gives none.
+//! Fixes empty grouping sets. `GROUPING SETS ((), ())` must return one row per set, but DataFusion returns none.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::functions_aggregate::count::count_all;
 use datafusion::logical_expr::{Aggregate, Expr, GroupingSet, LogicalPlan, LogicalPlanBuilder};
 
-/// Replaces an aggregate whose sets are all empty by as many aggregates over all rows.
+/// Replaces an aggregate whose grouping sets are all empty with a union of one global aggregate per set.
 pub(super) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Aggregate(aggregate) = &node else { return Ok(Transformed::no(node)) };
     let [Expr::GroupingSet(GroupingSet::GroupingSets(sets))] = &aggregate.group_expr[..] else {
@@ -16,7 +16,7 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if sets.is_empty() || !sets.iter().all(Vec::is_empty) {
         return Ok(Transformed::no(node));
     }
-    // Where nothing is aggregated there is a row all the same.
+    // Each set has a row even if the query has no aggregate function, so add a placeholder.
     let computed = if aggregate.aggr_expr.is_empty() { vec![count_all()] } else { aggregate.aggr_expr.clone() };
     let whole = || Aggregate::try_new(Arc::clone(&aggregate.input), Vec::new(), computed.clone());
     let mut all = LogicalPlanBuilder::from(LogicalPlan::Aggregate(whole()?));

@@ -1,5 +1,6 @@
-//! Intervals are compared by their length: months of 30 days, days of 24 hours. Arrow compares months first, then days, then
-//! the rest, so that a difference of 30 hours would be shorter than a day.
+//! Compares intervals by length, assuming 30-day months and 24-hour days.
+//!
+//! Arrow compares months, then days, then nanoseconds, and would consider 30 hours shorter than one day.
 
 use arrow::datatypes::{DataType, IntervalUnit};
 use datafusion::common::tree_node::{Transformed, TreeNode};
@@ -11,7 +12,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Operator, cast}
 
 use crate::functions::interval_length::interval_length;
 
-/// Sorts rows by the lengths of intervals.
+/// Rewrites the interval keys of a sort node to sort by length.
 pub(super) fn sorted(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if !matches!(node, LogicalPlan::Sort(_)) {
         return Ok(Transformed::no(node));
@@ -23,7 +24,7 @@ pub(super) fn sorted(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     })
 }
 
-/// An expression whose comparisons of intervals are those of their lengths.
+/// Rewrites the interval comparisons in `expr` to compare lengths.
 pub(super) fn compared(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|e| by_length(e, schema))
 }
@@ -46,7 +47,7 @@ fn by_length(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     }
 }
 
-/// The shortest and the longest of intervals, and how many lengths there are.
+/// Rewrites `min`, `max` and `count(DISTINCT …)` of intervals to use their lengths.
 pub(super) fn aggregated(call: &mut AggregateFunction, schema: &DFSchema) -> Result<()> {
     if !any_interval(&call.params.args, schema) {
         return Ok(());
@@ -75,12 +76,12 @@ pub(super) fn compares(op: Operator) -> bool {
     matches!(op, O::Eq | O::NotEq | O::Lt | O::LtEq | O::Gt | O::GtEq | O::IsDistinctFrom | O::IsNotDistinctFrom)
 }
 
-/// An expression without a type is the planner's to refuse.
+/// Returns whether any expression is an interval. Expressions with type errors are left for the planner to report.
 fn any_interval<'e>(exprs: impl IntoIterator<Item = &'e Expr>, schema: &DFSchema) -> bool {
     exprs.into_iter().any(|e| matches!(e.get_type(schema), Ok(DataType::Interval(_))))
 }
 
-/// The length of an interval, or of text that says one.
+/// Returns an expression for the length of an interval. Other types, such as strings, are first cast to an interval.
 fn length(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     Ok(match expr.get_type(schema)? {
         DataType::Interval(_) | DataType::Duration(_) | DataType::Null => interval_length().call(vec![expr]),

@@ -1,4 +1,4 @@
-//! LIMIT and OFFSET take the first rows of an order; without a total one, which rows these are would be chance.
+//! Makes LIMIT and OFFSET deterministic. Without a total order, they would select arbitrary rows.
 
 use std::sync::Arc;
 
@@ -10,11 +10,11 @@ use super::refuse;
 use super::ties::break_by_columns;
 use super::wanted::{Wanted, of_inputs};
 
-/// Makes the order below a limit total, or refuses a limit without one unless any rows will do.
+/// Makes the order below a limit total. Rejects a limit without ORDER BY, unless `allow_unordered` is set.
 pub(super) fn rewrite(mut limit: Limit, wanted: &Wanted, any_rows: bool) -> Result<Transformed<LogicalPlan>> {
     match (limit.get_fetch_type()?, limit.get_skip_type()?) {
         (FetchType::Literal(Some(0)), _) => return Ok(Transformed::no(LogicalPlan::Limit(limit))),
-        // Without it a correlated subquery can be turned into a join.
+        // Remove a LIMIT over a single row, so that a correlated subquery can be turned into a join.
         (FetchType::Literal(_), SkipType::Literal(0)) if one_row(&limit.input) => {
             return Ok(Transformed::yes(Arc::unwrap_or_clone(limit.input)));
         }
@@ -28,13 +28,13 @@ pub(super) fn rewrite(mut limit: Limit, wanted: &Wanted, any_rows: bool) -> Resu
         }
         None if any_rows => Ok(Transformed::no(LogicalPlan::Limit(limit))),
         None => refuse(
-            "LIMIT, OFFSET or FETCH without ORDER BY takes arbitrary rows",
-            "add ORDER BY beside it; to take a sample use WHERE hash_random(seed, key) < fraction",
+            "LIMIT, OFFSET or FETCH without ORDER BY returns arbitrary rows",
+            "add an ORDER BY to the same query; to take a sample, use WHERE hash_random(seed, key) < fraction",
         ),
     }
 }
 
-/// Makes the order of the result total where it has one.
+/// Makes the top-level ORDER BY total, if there is one.
 pub(super) fn total_at_the_top(plan: LogicalPlan) -> Result<LogicalPlan> {
     match matches!(plan, LogicalPlan::Sort(_) | LogicalPlan::Projection(_)) {
         true => Ok(total(&plan, &Wanted::All)?.unwrap_or(plan)),
@@ -42,7 +42,7 @@ pub(super) fn total_at_the_top(plan: LogicalPlan) -> Result<LogicalPlan> {
     }
 }
 
-/// The plan with a total order; `None` where it has no order of its own.
+/// Returns the plan with its order made total, or `None` if it is unordered.
 fn total(plan: &LogicalPlan, wanted: &Wanted) -> Result<Option<LogicalPlan>> {
     match plan {
         LogicalPlan::Sort(sort) => {
@@ -50,9 +50,9 @@ fn total(plan: &LogicalPlan, wanted: &Wanted) -> Result<Option<LogicalPlan>> {
             break_by_columns(&mut sort.expr, sort.input.schema(), wanted, &[])?;
             Ok(Some(LogicalPlan::Sort(sort)))
         }
-        // Its rows come out in the order of the ON expressions, and no two agree in these.
+        // DISTINCT ON returns rows in the order of its ON expressions, which are unique.
         LogicalPlan::Distinct(Distinct::On(node)) if node.sort_expr.is_some() => Ok(Some(plan.clone())),
-        // Columns that only the order needs are projected away above it.
+        // Look through the projection that removes columns used only for sorting.
         LogicalPlan::Projection(node) => {
             let inner = of_inputs(plan, wanted).pop().unwrap_or(Wanted::All);
             let Some(input) = total(&node.input, &inner)? else { return Ok(None) };
@@ -64,7 +64,7 @@ fn total(plan: &LogicalPlan, wanted: &Wanted) -> Result<Option<LogicalPlan>> {
     }
 }
 
-/// True for an aggregate over all rows: it has one row however many there are.
+/// Returns whether the plan returns at most one row for any input, as a global aggregate does.
 fn one_row(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Aggregate(node) => node.group_expr.is_empty(),

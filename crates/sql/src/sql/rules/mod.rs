@@ -1,41 +1,44 @@
-//! The rules that make a query's result a function of its inputs: not of partitions, hash seeds, arrival order, clocks or
-//! chance. One analyzer rule, a file for each part of it; applying it again changes nothing.
+//! Logical plan rewrites that make SQL deterministic.
 //!
-//! | SQL | what happens | where |
+//! A result must depend only on the query's inputs, and not on partitioning, hash seeds, arrival order, the clock or
+//! randomness. The rewrites form one idempotent DataFusion analyzer rule, with one file per part.
+//!
+//! | SQL | Treatment | Module |
 //! |---|---|---|
-//! | `random()`, `uuid()`, whatever is volatile | refused; `hash_random(seed, key…)` is offered | `volatile` |
-//! | `now()`, `current_…`, `$now` | stand at the job's time | `functions` |
-//! | time zones | UTC in every session; a named zone in AT TIME ZONE is that zone of the built-in database | `session` |
-//! | LIMIT, OFFSET, FETCH | need ORDER BY; all other columns that anyone reads break its ties | `limit` |
-//! | DISTINCT ON | needs ORDER BY; the selected columns break its ties | `distinct_on` |
-//! | `row_number`, `ntile`, `lag`, `lead`, `first_value`, `last_value`, `nth_value`, `array_agg`, `string_agg` and ROWS frames as windows | need ORDER BY; all other columns that anyone reads break its ties | `windows` |
-//! | `rank`, `dense_rank`, `percent_rank`, `cume_dist`, RANGE and GROUPS frames of other functions | peers are the meaning: untouched | `windows` |
-//! | the first six of them that exist as aggregates | need ORDER BY; their arguments break its ties | `aggregates` |
-//! | `any_value` | the smallest | `aggregates` |
-//! | `approx_percentile_cont`, `approx_median` | exact, same type; weighted: refused (t-digests depend on the order of merging) | `aggregates` |
-//! | `approx_distinct` | kept: registers merge by maximum and the hash has a fixed seed | `aggregates` |
-//! | `min`, `max` of floats | ours: one order of all floats; DataFusion's keep a NaN or a zero's sign by arrival | `functions::extremes` |
-//! | `sum`, `avg`, `var…` … of floats | ours, exact in any order; never split into sums of sums | `functions`, `optimizer` |
-//! | `median`, `percentile_cont`, `bit_…`, `bool_…`, `count` | kept: they order values by their bits or commute | |
-//! | GROUP BY, DISTINCT, UNION, INTERSECT, EXCEPT on floats | kept: −0.0 becomes 0.0 before rows are grouped | |
-//! | ORDER BY in a subquery without LIMIT | no meaning, dropped; `array_agg` over it still needs its own | |
-//! | ORDER BY at the top | total, like that of LIMIT; stored rows drop it with a warning | `limit` |
-//! | a LIMIT in a correlated subquery, a view or a WITH part | as everywhere: the rule walks through all of them | |
-//! | WITH RECURSIVE | refused: its end depends on its rows | `text` |
-//! | map, struct and array functions | kept: they keep the order of their input | |
-//! | `md5`, `sha…`, `digest` | kept: fixed functions. There is no seeded hash but `hash_random` | |
-//! | `version()`, `input_file_name()`, `file_row_index()` | refused: they speak of the program and of where files lie | `volatile` |
-//! | intervals | compared by their length | `intervals` |
-//! | dates and times of any year | compared with nanoseconds without an error | `times` |
-//! | a number that is cast to TIMESTAMP | seconds since 1970, whatever its type | `times` |
-//! | `+ - * / %` of numbers | overflow is an error; one NaN, above all numbers | `arithmetic` |
-//! | subqueries as values | one value each, or an error | `subqueries` |
+//! | `random()`, `uuid()` and other volatile functions | rejected, suggesting `hash_random(seed, key…)` | `volatile` |
+//! | `now()`, `current_…`, `$now` | fixed at the job's timestamp | `functions` |
+//! | time zones | UTC in every session; AT TIME ZONE uses the built-in time zone database | `session` |
+//! | LIMIT, OFFSET, FETCH | require ORDER BY; ties are broken by all other required columns | `limit` |
+//! | DISTINCT ON | requires ORDER BY; ties are broken by the selected columns | `distinct_on` |
+//! | `row_number`, `ntile`, `lag`, `lead`, `first_value`, `last_value`, `nth_value`, `array_agg`, `string_agg` and ROWS frames as windows | require ORDER BY; ties are broken by all other required columns | `windows` |
+//! | `rank`, `dense_rank`, `percent_rank`, `cume_dist`, and RANGE and GROUPS frames of other functions | unchanged, because they are defined in terms of peers | `windows` |
+//! | `first_value`, `last_value`, `nth_value`, `array_agg` and `string_agg` as aggregates | require ORDER BY; ties are broken by their arguments | `aggregates` |
+//! | `any_value` | replaced by `min` | `aggregates` |
+//! | `approx_percentile_cont`, `approx_median` | computed exactly, with the same type; the weighted form is rejected, because t-digests depend on merge order | `aggregates` |
+//! | `approx_distinct` | unchanged: registers merge by maximum and the hash has a fixed seed | `aggregates` |
+//! | `min`, `max` of floats | use a total order; DataFusion's handling of NaN and signed zeros depends on row order | `functions::min_max_total_order` |
+//! | `sum`, `avg`, `var…` and others of floats | exact in any order, and never split into sums of sums | `functions`, `optimizer` |
+//! | `median`, `percentile_cont`, `bit_…`, `bool_…`, `count` | unchanged: they use a total order or are commutative | |
+//! | GROUP BY, DISTINCT, UNION, INTERSECT, EXCEPT on floats | unchanged: −0.0 becomes 0.0 before rows are grouped | |
+//! | ORDER BY in a subquery without LIMIT | has no effect and is dropped; `array_agg` over it still needs its own | |
+//! | top-level ORDER BY | made total, as for LIMIT; dropped with a warning if the rows are stored | `limit` |
+//! | LIMIT in a correlated subquery, a view or a CTE | treated like any other LIMIT | |
+//! | WITH RECURSIVE | rejected, because termination depends on the data | `sql::parse` |
+//! | map, struct and array functions | unchanged: they preserve the order of their input | |
+//! | `md5`, `sha…`, `digest` | unchanged: they are fixed functions, and `hash_random` is the only seeded hash | |
+//! | `version()`, `input_file_name()`, `file_row_index()` | rejected, because they depend on the build or the file layout | `volatile` |
+//! | intervals | compared by length | `intervals` |
+//! | dates and timestamps of any year | compared with nanosecond timestamps without overflow | `timestamps` |
+//! | a number cast to TIMESTAMP | read as seconds since 1970, whatever its type | `timestamps` |
+//! | `+ - * / %` of numbers | overflow is an error; there is one canonical NaN, which sorts above all numbers | `arithmetic` |
+//! | scalar subqueries | return one value, or fail | `subqueries` |
 //! | correlated and lateral subqueries | rewritten so that DataFusion decorrelates them correctly, or rejected | `correlation`, `correlated_aggregates` |
 //! | fields of a null struct or map | null | `struct_fields` |
 //! | a date compared with a number, Java date patterns, `substr` from a negative start | rejected | `pitfalls` |
-//! | an aggregate or window function that is not named here | refused | `aggregates`, `windows` |
+//! | an aggregate or window function that is not listed here | rejected | `aggregates`, `windows` |
 //!
-//! Whether an error such as a division by zero is met may depend on the plan: it ends the job and changes no result.
+//! Whether a runtime error such as division by zero occurs may depend on the plan. Such an error fails the job; it
+//! never changes a result.
 
 mod aggregates;
 mod arithmetic;
@@ -66,10 +69,10 @@ use super::message;
 use sheaf_job::JobError;
 use wanted::{Plan, Wanted};
 
-/// All rules, as one analyzer rule.
+/// The analyzer rule that applies the determinism rewrites.
 #[derive(Debug)]
 struct Reproducible {
-    /// A LIMIT at the top may take any rows.
+    /// Whether a top-level LIMIT without ORDER BY is allowed.
     any_rows: bool,
 }
 
@@ -86,14 +89,15 @@ impl AnalyzerRule for Reproducible {
     }
 }
 
-/// A plan whose result depends on its inputs alone, or an error that names the remedy. With `any_rows` a LIMIT at the top needs no
-/// order: whoever asks for a first look takes what comes.
+/// Returns a deterministic version of `plan`, or an error that suggests a fix.
+///
+/// With `allow_unordered_limit`, a top-level LIMIT needs no ORDER BY, which suits previews.
 pub(super) fn apply(plan: LogicalPlan, config: &ConfigOptions, path: &str, any_rows: bool) -> Result<LogicalPlan, JobError> {
     Reproducible { any_rows }.analyze(plan, config).map_err(|e| refused(&e, path))
 }
 
-/// A plan in which comparisons of intervals and subqueries as values mean what SQL says. Subqueries may stand in it several
-/// times afterwards.
+/// Rewrites a plan so that comparisons, arithmetic and subqueries follow standard SQL semantics. This may duplicate
+/// subqueries.
 pub(super) fn as_sql_has_it(plan: LogicalPlan, path: &str) -> Result<LogicalPlan, JobError> {
     let rewritten = plan.transform_up_with_subqueries(|node| {
         let node = intervals::sorted(node)?.transform_data(rewrite)?;
@@ -103,7 +107,7 @@ pub(super) fn as_sql_has_it(plan: LogicalPlan, path: &str) -> Result<LogicalPlan
     rewritten.map(|plan| plan.data).map_err(|e| refused(&e, path))
 }
 
-/// Comparisons and arithmetic as SQL has them.
+/// Rewrites the comparisons, casts, arithmetic and field accesses of an expression to follow standard SQL semantics.
 fn as_meant(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     pitfalls::check(&expr, schema)?;
     let expr = intervals::compared(expr, schema)?.transform_data(|expr| times::compared(expr, schema))?;
@@ -111,9 +115,9 @@ fn as_meant(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_data(|expr| arithmetic::checked(expr, schema))?.transform_data(struct_fields::guard_accesses)
 }
 
-/// Puts [`as_meant`] into the expressions of a node. Names of its columns stay.
+/// Applies [`rewrite_expr_semantics`] to the expressions of a node, preserving its column names.
 fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    // What a LIMIT says is a number, not an expression.
+    // Leave the operands of LIMIT alone, because they must evaluate to plain numbers.
     if matches!(node, LogicalPlan::Limit(_)) {
         return Ok(Transformed::no(node));
     }
@@ -131,7 +135,7 @@ fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     })
 }
 
-/// As [`as_sql_has_it`], of an expression over the rows of `schema`.
+/// Does the same as [`enforce_sql_semantics`] for a single expression over `schema`.
 pub(super) fn expression_as_sql_has_it(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     as_meant(expr, schema).map(|expr| expr.data).map_err(|error| match error {
         DataFusionError::External(refusal) if refusal.is::<Refusal>() => DataFusionError::Plan(refusal.to_string()),
@@ -149,7 +153,7 @@ fn refused(error: &DataFusionError, path: &str) -> JobError {
     }
 }
 
-/// What cannot be made reproducible, and what to write instead.
+/// The error for SQL that these rules reject: the problem and a suggested fix.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}; {remedy}")]
 struct Refusal {
@@ -157,14 +161,15 @@ struct Refusal {
     remedy: String,
 }
 
-/// An error that says what to write instead.
+/// Returns a [`RejectedSqlError`] wrapped in a DataFusion error.
 fn refuse<T>(what: impl Into<String>, remedy: impl Into<String>) -> Result<T> {
     Err(DataFusionError::External(Box::new(Refusal { what: what.into(), remedy: remedy.into() })))
 }
 
+/// Applies the LIMIT, DISTINCT ON, aggregate and window rules to each node, bottom up.
 struct Rules {
     wanted: Plan,
-    /// Columns wanted of the nodes above the one at hand, outermost first.
+    /// The required columns of each node being visited, outermost first.
     open: Vec<Wanted>,
     any_rows: bool,
 }

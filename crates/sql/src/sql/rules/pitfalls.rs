@@ -1,5 +1,5 @@
-//! Rejects expressions that DataFusion evaluates without complaint, although the result is never what was meant. Most of
-//! them are valid Spark SQL with another meaning. Each error says what to write instead.
+//! Rejects expressions that DataFusion evaluates without an error, although the result is never what was meant. Most of
+//! them are valid Spark SQL with another meaning. Each error suggests what to write instead.
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
@@ -89,7 +89,7 @@ fn check_call(call: &ScalarFunction) -> Result<()> {
     match call.name() {
         "to_char" => match second.try_as_str().flatten() {
             Some(pattern) if !pattern.contains('%') && pattern.contains(char::is_alphabetic) => refuse(
-                format!("the date pattern '{pattern}' has no `%` field, so every row would get this same text"),
+                format!("the date pattern '{pattern}' has no `%` field, so every row would get this same string"),
                 format!("date_format and to_char take strftime patterns, such as '{}'", suggest_pattern(pattern)),
             ),
             _ => Ok(()),

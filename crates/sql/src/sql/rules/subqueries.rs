@@ -1,12 +1,15 @@
-//! Subqueries as values. The planner turns them into joins: several rows would multiply those of the outer query, no row
-//! would not be null, and IN, ANY and ALL would know no null. So each becomes one value, made by an aggregate.
+//! Gives scalar, IN, ANY, ALL and EXISTS subqueries their standard SQL semantics.
 //!
-//! | SQL | what it becomes |
+//! DataFusion turns subqueries into joins. Several subquery rows would then multiply the outer rows, an empty subquery
+//! would not give null, and IN, ANY and ALL would ignore three-valued logic. Each subquery is therefore reduced to a
+//! single value with an aggregate.
+//!
+//! | SQL | Rewritten to |
 //! |---|---|
-//! | `(SELECT y …)` | the value of its only row, null without one, an error with several |
-//! | `x > ANY (…)`, `x > ALL (…)` … | comparisons with `min` and `max`, and whether there are nulls |
-//! | `x IN (…)`, where false and null differ | whether there is an equal one, and whether there are nulls |
-//! | `EXISTS (…)` in a SELECT list | whether there is a row |
+//! | `(SELECT y …)` | the value of its only row, null if there is none, or an error if there are several |
+//! | `x > ANY (…)`, `x > ALL (…)` and similar | comparisons with `min` and `max`, plus a check for nulls |
+//! | `x IN (…)`, where false and null must be distinguished | a check for an equal row, plus a check for nulls |
+//! | `EXISTS (…)` in a SELECT list | a check for any row |
 
 use std::sync::Arc;
 
@@ -26,10 +29,10 @@ use super::{correlated_aggregates, refuse};
 use crate::functions::{extremes, only_value};
 use crate::optimizer::restore;
 
-/// The column of a subquery by which an IN is joined, where its own name will not do.
+/// The alias for the join column of an IN subquery whose own name would be ambiguous.
 const MEMBER: &str = "__member";
 
-/// Makes one value of each subquery in the expressions of a node. Names of its columns stay.
+/// Reduces each subquery in a node's expressions to a single value, preserving the node's column names.
 pub(super) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if !has_subquery(&node)? {
         return Ok(Transformed::no(node));
@@ -54,13 +57,13 @@ pub(super) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         node @ (LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Sort(_)) => below(&node),
         LogicalPlan::Join(_) => refuse(
             "a subquery in ON of an outer join is not supported yet",
-            "compute it as a column of one side, in a subquery of its own, and compare with that column",
+            "compute it as a column of one side in a separate subquery, and compare with that column",
         ),
-        _ => refuse("a subquery in this place is not supported yet", "write it in the SELECT list or in WHERE"),
+        _ => refuse("a subquery in this position is not supported yet", "write it in the SELECT list or in WHERE"),
     }
 }
 
-/// A join whose subqueries are looked at in a WHERE after it: of an inner join it is the same.
+/// Moves the subquery predicates of an inner join into a filter above it, which is equivalent.
 fn above(mut join: Join) -> Result<Transformed<LogicalPlan>> {
     let terms = join.filter.take().map(split_conjunction_owned).unwrap_or_default();
     let (after, within): (Vec<_>, Vec<_>) = terms.into_iter().partition(is_subquery_in);
@@ -71,7 +74,7 @@ fn above(mut join: Join) -> Result<Transformed<LogicalPlan>> {
     rewrite(LogicalPlan::Filter(Filter::try_new(after, Arc::new(LogicalPlan::Join(join)))?))
 }
 
-/// A node whose subqueries are columns of its input.
+/// Moves the subqueries of a node into a projection below it, and refers to them as columns.
 fn below(node: &LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let input = node.inputs()[0];
     let mut columns: Vec<Expr> = input.schema().iter().map(Expr::from).collect();
@@ -112,7 +115,7 @@ fn is_subquery(expr: &Expr) -> bool {
     matches!(expr, Expr::Exists(_) | Expr::InSubquery(_) | Expr::ScalarSubquery(_) | Expr::SetComparison(_))
 }
 
-/// A term of a WHERE. NOT IN becomes a join that knows nulls, unless it refers to the outer query.
+/// Rewrites one conjunct of a WHERE clause. An uncorrelated NOT IN is left to become a null-aware anti join.
 fn term(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     match expr {
         Expr::InSubquery(is)
@@ -133,7 +136,7 @@ fn term(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     }
 }
 
-/// A condition whose null is as good as false: an IN in it may say false for null.
+/// Rewrites a predicate in which null is equivalent to false, so that an IN may return false instead of null.
 fn condition(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     match expr {
         Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
@@ -145,20 +148,20 @@ fn condition(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     }
 }
 
-/// Whether the planner may make a join of an IN.
+/// Returns whether DataFusion can safely turn this IN subquery into a join.
 fn joins(is: &InSubquery) -> bool {
     !is.negated && !one_row(&is.subquery.subquery) && constant(&is.subquery.subquery).is_none()
 }
 
-/// The same IN, with values of the subqueries on its left.
+/// Prepares an IN subquery to become a join, and rewrites any subqueries in its left operand.
 fn inside(is: InSubquery, schema: &DFSchema) -> Result<InSubquery> {
     let expr = is.expr.transform_up(|e| value(e, schema, false))?.data;
     let subquery = Subquery { subquery: Arc::new(named_apart(rows(&is.subquery), schema)?), ..is.subquery };
     Ok(InSubquery { expr: Box::new(expr), subquery, ..is })
 }
 
-/// The rows of an IN under a name that nothing else has. The planner looks for the names of both sides among the columns of
-/// the subquery: one without a table before it would be found twice.
+/// Gives the column of an IN subquery a unique name. DataFusion looks up both operands among the subquery's columns, so
+/// an unqualified name would be ambiguous.
 fn named_apart(plan: LogicalPlan, outer: &DFSchema) -> Result<LogicalPlan> {
     if plan.schema().fields().len() != 1 {
         return Ok(plan);
@@ -168,14 +171,16 @@ fn named_apart(plan: LogicalPlan, outer: &DFSchema) -> Result<LogicalPlan> {
     if field.name() == MEMBER || (table.is_some() && !taken) {
         return Ok(plan);
     }
-    // In two steps: it looks for what the last one reads too, and the old name comes up with a condition on the outer query.
+    // Rename in two projections. DataFusion also looks up the columns that the top projection reads, and a correlated
+    // predicate can bring the original name back up.
     let given = column(&plan).alias("__given");
     let plan = LogicalPlan::Projection(Projection::try_new(vec![given], Arc::new(plan))?);
     let member = column(&plan).alias(MEMBER);
     Ok(LogicalPlan::Projection(Projection::try_new(vec![member], Arc::new(plan))?))
 }
 
-/// The value of a subquery; `exists`: of an EXISTS too, which a condition may leave to the planner.
+/// Rewrites a subquery expression to a single value. EXISTS is rewritten only if `rewrite_exists` is set, because
+/// DataFusion handles it in predicates.
 fn value(expr: Expr, schema: &DFSchema, exists: bool) -> Result<Transformed<Expr>> {
     match expr {
         Expr::ScalarSubquery(subquery) => only(subquery, schema),
@@ -201,7 +206,7 @@ fn value(expr: Expr, schema: &DFSchema, exists: bool) -> Result<Transformed<Expr
     }
 }
 
-/// The value of the only row of a subquery.
+/// Rewrites a scalar subquery to return the value of its only row.
 fn only(subquery: Subquery, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let outer = subquery.subquery.all_out_ref_exprs();
     if one_row(&subquery.subquery) {
@@ -210,12 +215,13 @@ fn only(subquery: Subquery, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let far = |e: &Expr| matches!(e, Expr::OuterReferenceColumn(_, column) if !schema.has_column(column));
     if outer.iter().any(far) {
         return refuse(
-            "a subquery refers to a column that cannot be seen from where it stands",
-            "in ORDER BY select that column too; within another subquery write one of them as a join",
+            "a subquery refers to a column that is not in scope at its position",
+            "if the subquery is in ORDER BY, also select that column; if it is inside another subquery, rewrite one of them as a join",
         );
     }
     let rows = aggregate(&subquery, only_value::only_row().call(vec![column(&subquery.subquery)]))?;
-    // With a column of the outer query it is not looked at before the join with it: only rows that are used count.
+    // Passing the outer columns keeps `only_value` above the join, so that only the rows that are used can cause an
+    // error.
     let beside = outer.into_iter().filter_map(|e| match e {
         Expr::OuterReferenceColumn(_, column) => Some(Expr::Column(column)),
         _ => None,
@@ -223,7 +229,7 @@ fn only(subquery: Subquery, schema: &DFSchema) -> Result<Transformed<Expr>> {
     Ok(Transformed::yes(only_value::only_value().call(std::iter::once(rows).chain(beside).collect())))
 }
 
-/// `expr op ANY (subquery)` and `expr op ALL (subquery)` with all that nulls and no rows mean.
+/// Rewrites `expr op ANY (subquery)` or `expr op ALL (subquery)`, with SQL semantics for nulls and empty subqueries.
 fn compare(expr: Expr, op: Operator, quantifier: SetQuantifier, subquery: &Subquery, schema: &DFSchema) -> Result<Expr> {
     if one_row(&subquery.subquery) {
         return Ok(binary(expr, op, Expr::ScalarSubquery(subquery.clone())));
@@ -231,7 +237,7 @@ fn compare(expr: Expr, op: Operator, quantifier: SetQuantifier, subquery: &Subqu
     let any = quantifier == SetQuantifier::Any;
     let least = || aggregate(subquery, extremes::min().call(vec![column(&subquery.subquery)]));
     let most = || aggregate(subquery, extremes::max().call(vec![column(&subquery.subquery)]));
-    // What decides, whatever else is there: true for ANY, false for ALL.
+    // The condition that decides the result regardless of nulls: true for ANY, false for ALL.
     let decides = match (op, any) {
         (Operator::Gt | Operator::GtEq, true) | (Operator::Lt | Operator::LtEq, false) => binary(expr.clone(), op, least()?),
         (Operator::Gt | Operator::GtEq, false) | (Operator::Lt | Operator::LtEq, true) => binary(expr.clone(), op, most()?),
@@ -243,7 +249,7 @@ fn compare(expr: Expr, op: Operator, quantifier: SetQuantifier, subquery: &Subqu
     };
     let decides = if !any && !matches!(op, Operator::Eq | Operator::NotEq) { not(decides) } else { decides };
     let unknown = || Expr::Literal(ScalarValue::Boolean(None), None);
-    // Null without rows, else whether one of them is null.
+    // Null if the subquery is empty, and otherwise whether it contains a null.
     let nulls = aggregate(subquery, bool_or(column(&subquery.subquery).is_null()))?;
     let compared = when(expr.is_null(), unknown()).otherwise(lit(!any))?;
     let rest = case(nulls).when(lit(true), unknown()).when(lit(false), compared).otherwise(lit(!any))?;
@@ -254,7 +260,7 @@ fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
     Expr::BinaryExpr(BinaryExpr::new(Box::new(left), op, Box::new(right)))
 }
 
-/// True where a row of the subquery equals an expression of the outer query, else null.
+/// Returns an expression that is true if a subquery row equals `expr` from the outer query, and null otherwise.
 fn equal(expr: &Expr, subquery: &Subquery, schema: &DFSchema) -> Result<Expr> {
     let outer = expr.clone().transform_up(|e| match e {
         Expr::Column(column) => {
@@ -270,26 +276,26 @@ fn equal(expr: &Expr, subquery: &Subquery, schema: &DFSchema) -> Result<Expr> {
     aggregate(&Subquery { subquery: Arc::new(plan), ..subquery.clone() }, bool_or(lit(true)))
 }
 
-/// The first column of a subquery.
+/// Returns a reference to the first column of a subquery.
 fn column(plan: &LogicalPlan) -> Expr {
     Expr::Column(Column::from(plan.schema().qualified_field(0)))
 }
 
-/// An order without LIMIT means nothing here, and would keep a subquery from being joined.
+/// Returns the subquery's plan without its ORDER BY, which has no effect without LIMIT and would prevent decorrelation.
 fn rows(subquery: &Subquery) -> LogicalPlan {
     without_order(&subquery.subquery).unwrap_or_else(|| subquery.subquery.as_ref().clone())
 }
 
-/// An aggregate over all rows of a subquery, as a value.
+/// Returns a scalar subquery that applies the aggregate `function` to all rows of `subquery`.
 fn aggregate(subquery: &Subquery, function: Expr) -> Result<Expr> {
     let none: [Expr; 0] = [];
-    // Beside it will stand the columns by which it is joined.
+    // The alias keeps the result distinct from the join columns that decorrelation adds.
     let plan = LogicalPlanBuilder::from(rows(subquery)).aggregate(none, [function.alias("__value")])?.build()?;
     let outer_ref_columns = plan.all_out_ref_exprs();
     Ok(Expr::ScalarSubquery(Subquery { subquery: Arc::new(plan), outer_ref_columns, spans: subquery.spans.clone() }))
 }
 
-/// True for a plan that has exactly one row, whatever it reads.
+/// Returns whether the plan returns exactly one row for any input.
 fn one_row(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Aggregate(node) => node.group_expr.is_empty(),
@@ -301,7 +307,7 @@ fn one_row(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// The first column of a plan if it is the same in every row: the planner cannot join by such a column.
+/// Returns the plan's first column if it is the same in every row. DataFusion cannot join on such a column.
 fn constant(plan: &LogicalPlan) -> Option<&Expr> {
     match plan {
         LogicalPlan::Projection(node) => node.expr.first().filter(|e| !reads_a_row(e)),
@@ -313,7 +319,8 @@ fn constant(plan: &LogicalPlan) -> Option<&Expr> {
     }
 }
 
-/// Whether an expression reads a column, be it from within a subquery. Those of a SELECT list are all values by now.
+/// Returns whether an expression reads a column, possibly from within a subquery. All subqueries of a SELECT list are
+/// scalar at this point.
 fn reads_a_row(expr: &Expr) -> bool {
     let reads = |e: &Expr| match e {
         Expr::Column(_) | Expr::OuterReferenceColumn(..) => true,

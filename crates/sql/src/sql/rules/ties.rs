@@ -1,4 +1,4 @@
-//! Ties of an order, broken by what else can tell two rows apart.
+//! Tie-breaking: extends a sort order with further keys to make it total.
 
 use std::collections::HashSet;
 
@@ -12,11 +12,11 @@ use super::wanted::Wanted;
 use crate::bundle_schema;
 use crate::sql::bundles::sort_key;
 
-/// From this number of columns on, ties are broken by one key that combines them.
+/// The number of columns from which ties are broken by one combined key.
 const MANY_KEYS: usize = 1_000;
 
-/// Appends the wanted columns of a schema that neither stand in the order yet nor are the same for all rows that are
-/// ordered together (`fixed`). Afterwards only rows that agree in every wanted column can tie.
+/// Appends the required columns of `schema` to `order`, except those already in it and those in `fixed`, which are
+/// constant among the rows being sorted. Afterward, rows can tie only if they are equal in every required column.
 pub(super) fn break_by_columns(order: &mut Vec<SortExpr>, schema: &DFSchema, wanted: &Wanted, fixed: &[Expr]) -> Result<()> {
     let columns = schema.iter().enumerate().filter(|(i, _)| wanted.has(*i)).map(|(_, field)| field);
     let known: HashSet<&Column> =
@@ -38,7 +38,7 @@ pub(super) fn break_by_columns(order: &mut Vec<SortExpr>, schema: &DFSchema, wan
     Ok(())
 }
 
-/// The same for expressions over a schema.
+/// Appends the expressions that are not yet in `order` as further sort keys.
 pub(super) fn break_by_exprs<'a>(
     order: &mut Vec<SortExpr>,
     exprs: impl IntoIterator<Item = &'a Expr>,
@@ -67,10 +67,10 @@ fn check_ordered(expr: &Expr, data_type: &DataType) -> Result<()> {
     if !RowConverter::supports_fields(&[SortField::new(data_type.clone())]) {
         return refuse(
             format!(
-                "`{}` has the type {data_type}, which has no order, so the order of the rows is not determined",
+                "`{}` has the type {data_type}, which cannot be sorted, so the row order is not deterministic",
                 expr.schema_name()
             ),
-            "leave it out, or select the parts of it that you need",
+            "remove it, or select only the fields that you need",
         );
     }
     Ok(())

@@ -1,8 +1,10 @@
-//! Dates and times of any year are compared with nanoseconds, which reach from 1677 to 2262 only: the engine would turn all of them
-//! into nanoseconds, and fail at a contract that ends in 9999.
+//! Timestamp comparisons without overflow, and casts from numbers to timestamps.
 //!
-//! A number that is cast to TIMESTAMP counts seconds since 1970, as in Spark. DataFusion 55 does that only for CAST of a
-//! BIGINT, and reads every other numeric type, and everything in TRY_CAST, as nanoseconds (unreported).
+//! Nanosecond timestamps cover only the years 1677 to 2262. DataFusion casts both sides of a comparison to nanoseconds,
+//! and would fail on a date such as 9999-12-31. These comparisons use a saturating cast instead.
+//!
+//! A number that is cast to TIMESTAMP counts seconds since 1970, as in Spark. DataFusion 55 does that only for CAST of
+//! a BIGINT, and reads every other numeric type, and everything in TRY_CAST, as nanoseconds (unreported).
 
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::tree_node::{Transformed, TreeNode};
@@ -14,7 +16,7 @@ use datafusion::logical_expr::{Cast, Expr, ExprSchemable, TryCast, cast, lit, tr
 use super::intervals::compares;
 use crate::functions::in_range::time_in_range;
 
-/// An expression whose comparisons bear times of any year.
+/// Rewrites the comparisons in `expr` so that they accept dates and timestamps of any year.
 pub(super) fn compared(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|expr| match expr {
         Expr::BinaryExpr(BinaryExpr { left, op, right }) if compares(op) && differ([&*left, &*right], schema) => {
@@ -54,7 +56,7 @@ pub(super) fn cast_numbers_as_seconds(expr: Expr, schema: &DFSchema) -> Result<T
     })
 }
 
-/// Whether some are nanoseconds, and others dates or coarser times.
+/// Returns whether the expressions mix nanosecond timestamps with dates or coarser timestamps.
 fn differ<'e>(exprs: impl IntoIterator<Item = &'e Expr>, schema: &DFSchema) -> bool {
     let (mut fine, mut coarse) = (false, false);
     for expr in exprs {

@@ -1,4 +1,4 @@
-//! Functions that give something else on every run, or that speak of the program and its files, are refused.
+//! Rejects volatile functions, and functions that depend on the build or the file layout.
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
@@ -6,10 +6,10 @@ use datafusion::logical_expr::{Expr, LogicalPlan, Volatility};
 
 use super::refuse;
 
-/// Functions of the place where rows happen to lie, and of the build.
+/// Functions whose result depends on the file layout or the build.
 const OF_THE_PLACE: [&str; 3] = ["input_file_name", "file_row_index", "version"];
 
-/// An error where an expression of the plan or its subqueries does not depend on its arguments alone.
+/// Returns an error if the plan or a subquery calls a function whose result does not depend only on its arguments.
 pub(super) fn check(plan: &LogicalPlan) -> Result<()> {
     plan.apply_with_subqueries(|node| {
         node.apply_expressions(|expr| expr.apply(check_node))?;
@@ -27,15 +27,15 @@ fn check_node(expr: &Expr) -> Result<TreeNodeRecursion> {
     };
     if OF_THE_PLACE.contains(&name) {
         return refuse(
-            format!("`{name}()` depends on where the data lies or on the program"),
-            "keep what it would tell in a column of the data",
+            format!("`{name}()` depends on the file layout or the program version"),
+            "store that information in a column of the data instead",
         );
     }
     match volatility {
         Volatility::Immutable => Ok(TreeNodeRecursion::Continue),
         Volatility::Stable | Volatility::Volatile => refuse(
-            format!("`{name}()` gives other values on every run"),
-            "hash_random(seed, key, …) gives numbers in [0, 1) that depend on the seed and on the key columns alone",
+            format!("`{name}()` is nondeterministic"),
+            "use hash_random(seed, key, …), which returns numbers in [0, 1) that depend only on the seed and the key columns",
         ),
     }
 }

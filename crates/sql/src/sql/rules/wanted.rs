@@ -1,5 +1,7 @@
-//! Which columns of each node anyone above it reads. Rows that agree in these are interchangeable, so an order needs to
-//! tell apart no others: a table of 200 columns is not sorted by 200 columns for a window over two.
+//! Required column analysis: finds the output columns of each plan node that its ancestors read.
+//!
+//! Rows that are equal in these columns are interchangeable, so tie-breaking needs no others. A window that uses two
+//! columns of a 200-column table therefore does not sort by all 200.
 
 use std::collections::{BTreeSet, HashMap};
 use std::mem::Discriminant;
@@ -8,17 +10,17 @@ use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, JoinType, Result};
 use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
 
-/// Columns of a node's output by position.
+/// The required output columns of a node, by position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Wanted {
     /// Every column.
     All,
-    /// These.
+    /// Only the columns at these positions.
     Some(BTreeSet<usize>),
 }
 
 impl Wanted {
-    /// True for a column that is wanted.
+    /// Returns whether `column` is required.
     pub(super) fn has(&self, column: usize) -> bool {
         match self {
             Self::All => true,
@@ -33,7 +35,7 @@ impl Wanted {
         }
     }
 
-    /// Those from `start` to before `end`, counted from `start`.
+    /// Returns the required columns in `start..end`, renumbered from `start`.
     fn part(&self, start: usize, end: usize) -> Self {
         match self {
             Self::All => Self::All,
@@ -42,7 +44,7 @@ impl Wanted {
     }
 }
 
-/// What is wanted of every node of a plan and its subqueries, in the order in which a rewriter meets them.
+/// The required columns of every node of a plan and its subqueries, in the order in which a rewriter visits them.
 pub(super) struct Plan {
     nodes: Vec<(Discriminant<LogicalPlan>, usize, Wanted)>,
     next: usize,
@@ -54,7 +56,7 @@ impl Plan {
         plan.apply_with_subqueries(|node| {
             let wanted = known.get(&std::ptr::from_ref(node)).cloned().unwrap_or(Wanted::All);
             for (input, of_input) in node.inputs().into_iter().zip(of_inputs(node, &wanted)) {
-                // A node that several others share must give what any of them wants.
+                // A node with several parents must provide the columns that any of them requires.
                 let address = std::ptr::from_ref(input);
                 let all = match known.remove(&address) {
                     Some(before) => before.with(of_input),
@@ -68,7 +70,8 @@ impl Plan {
         Ok(Self { nodes, next: 0 })
     }
 
-    /// What is wanted of the next node; all if it is not the one that was met before.
+    /// Returns the required columns of the next node, or all columns if `node` does not match the node that was
+    /// analyzed.
     pub(super) fn next(&mut self, node: &LogicalPlan) -> Wanted {
         let found = self.nodes.get(self.next);
         self.next += 1;
@@ -81,7 +84,7 @@ impl Plan {
     }
 }
 
-/// What a node wants of each of its inputs.
+/// Returns the columns that a node requires from each input, given its own required output columns.
 pub(super) fn of_inputs(plan: &LogicalPlan, wanted: &Wanted) -> Vec<Wanted> {
     match plan {
         LogicalPlan::Projection(node) => {
@@ -102,7 +105,8 @@ pub(super) fn of_inputs(plan: &LogicalPlan, wanted: &Wanted) -> Vec<Wanted> {
             let sort = node.sort_expr.iter().flatten().map(|s| &s.expr);
             vec![columns(node.on_expr.iter().chain(&node.select_expr).chain(sort), node.input.schema())]
         }
-        // What a lateral subquery on the right reads of the left stands in the subquery.
+        // Lateral joins fall through to all columns, because the left columns that they read appear only inside the
+        // subquery.
         LogicalPlan::Join(node)
             if matches!(node.join_type, JoinType::Inner | JoinType::Left | JoinType::Right | JoinType::Full)
                 && node.right.all_out_ref_exprs().is_empty() =>
@@ -123,7 +127,8 @@ pub(super) fn of_inputs(plan: &LogicalPlan, wanted: &Wanted) -> Vec<Wanted> {
     }
 }
 
-/// Columns of a schema that expressions read; all where a subquery reads we know not which.
+/// Returns the columns of `schema` that the expressions read. Returns all columns if there is a subquery or an
+/// unresolved column.
 fn columns<'a>(exprs: impl IntoIterator<Item = &'a Expr>, schema: &DFSchema) -> Wanted {
     let mut found = BTreeSet::new();
     for expr in exprs {

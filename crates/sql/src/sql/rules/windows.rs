@@ -1,5 +1,7 @@
-//! Window functions that count or pick rows need a total order; those that compare with peers must not get one. What
-//! would be lost on the way to another process goes into the function.
+//! Determinism rules for window functions.
+//!
+//! Functions that number or select rows need a total order. Functions defined in terms of peers must keep their order
+//! unchanged. Options that plan serialization would lose are moved into the function or its arguments.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -23,22 +25,22 @@ use crate::functions::kept::keep;
 use crate::functions::{ascending, extremes};
 use crate::optimizer::restore;
 
-/// Window functions that count rows or pick one.
+/// Window functions that number rows or select one.
 const BY_ROW: [&str; 7] = ["first_value", "lag", "last_value", "lead", "nth_value", "ntile", "row_number"];
 /// Window functions that compare a row with its peers.
 const BY_PEERS: [&str; 4] = ["cume_dist", "dense_rank", "percent_rank", "rank"];
 
-/// What a window function asks of its order.
+/// The ordering requirement of a window function.
 enum Needs {
-    /// Nothing: peers are the meaning, or any order gives the same.
+    /// No requirement: the function is defined in terms of peers.
     Nothing,
-    /// A total order, whatever its frame.
+    /// A total order, for any frame.
     Total,
-    /// A total order where its frame counts rows.
+    /// A total order if the frame is a bounded ROWS frame.
     TotalForRows,
 }
 
-/// Applies the rules to a window node. `wanted`: columns of its output that are read.
+/// Applies the rules to a window node. `required` holds the output columns that are read.
 pub(super) fn rewrite(node: Window, wanted: &Wanted) -> Result<Transformed<LogicalPlan>> {
     let plan = LogicalPlan::Window(node);
     let wanted = of_inputs(&plan, wanted).pop().unwrap_or(Wanted::All);
@@ -79,8 +81,10 @@ fn function(expr: Expr, node: &Window, wanted: &Wanted) -> Result<Expr> {
     Ok(Expr::WindowFunction(call))
 }
 
-/// Gives the ends of a frame the types that they get later. A frame says whether it looks ahead by its end; while that is text it is taken for one that does,
-/// and the plan that a worker reads would be another.
+/// Converts frame offsets from strings to their final types.
+///
+/// A frame derives from its end bound whether it looks ahead, and assumes so while that bound is a string. The plan
+/// that a worker deserializes would then differ from the original.
 fn typed(frame: &WindowFrame, order_by: &[SortExpr], schema: &DFSchema) -> Result<WindowFrame> {
     let kind = match (frame.units, order_by.first()) {
         (WindowFrameUnits::Range, Some(first)) => match first.expr.get_type(schema)? {
@@ -95,7 +99,7 @@ fn typed(frame: &WindowFrame, order_by: &[SortExpr], schema: &DFSchema) -> Resul
         _ => DataType::UInt64,
     };
     let value = |value: &ScalarValue| match value {
-        // What is no such number is judged where the planner gives types.
+        // Leave invalid offsets for DataFusion's type coercion to report.
         ScalarValue::Utf8(Some(text)) => ScalarValue::try_from_string(text.clone(), &kind).unwrap_or_else(|_| value.clone()),
         other => other.clone(),
     };
@@ -154,19 +158,20 @@ fn by_peers(frame: &WindowFrame, key: &SortExpr) -> Result<WindowFrame> {
     Ok(WindowFrame::new_bounds(WindowFrameUnits::Groups, end(&frame.start_bound), end(&frame.end_bound)))
 }
 
-/// Where the start of a frame moves, rows leave the aggregate again. Some cannot let go of one: another stands in for them.
+/// Handles aggregates that cannot retract rows from a sliding frame, by substituting an equivalent aggregate or
+/// rejecting the call.
 fn slide(call: &mut WindowFunction) -> Result<()> {
     if call.params.window_frame.start_bound.is_unbounded() {
         return Ok(());
     }
     let name = call.fun.name();
-    let refused = |remedy: &str| refuse(format!("`{name}` over a frame whose start moves is not supported yet"), remedy);
+    let refused = |remedy: &str| refuse(format!("`{name}` over a sliding frame is not supported yet"), remedy);
     let extreme = match name {
         "bool_and" => extremes::min(),
         "bool_or" => extremes::max(),
         "approx_distinct" => return refused("write count(DISTINCT x) OVER (…)"),
         "string_agg" => return refused("write array_to_string(array_agg(x) OVER (…), ',')"),
-        "bit_and" | "bit_or" => return refused("begin it at UNBOUNDED PRECEDING, or take min or max of each bit: max(x & 4)"),
+        "bit_and" | "bit_or" => return refused("start the frame at UNBOUNDED PRECEDING, or take min or max of each bit: max(x & 4)"),
         _ => return Ok(()),
     };
     call.fun = WindowFunctionDefinition::AggregateUDF(extreme);
@@ -176,9 +181,9 @@ fn slide(call: &mut WindowFunction) -> Result<()> {
     Ok(())
 }
 
-/// Puts into the function and its arguments what plans say beside them, and what is lost when a plan is sent to another
-/// process: IGNORE NULLS, and FILTER of an aggregate. That takes nulls as if they were not there, so a row that does not pass
-/// can be one.
+/// Moves IGNORE NULLS into the function and FILTER into its first argument, because plan serialization loses both.
+///
+/// Aggregates skip nulls, so a row that fails the FILTER can be replaced by null.
 fn carry(call: &mut WindowFunction) -> Result<()> {
     if let WindowFunctionDefinition::WindowUDF(function) = &call.fun {
         let ignore_nulls = call.params.null_treatment.take() == Some(NullTreatment::IgnoreNulls);
@@ -194,7 +199,7 @@ fn carry(call: &mut WindowFunction) -> Result<()> {
         }
         _ => refuse(
             format!("`{name}` with FILTER over a window is not supported yet"),
-            "put NULL in place of the rows that do not pass: CASE WHEN … THEN … END",
+            "replace the rows that fail the filter with NULL: CASE WHEN … THEN … END",
         ),
     }
 }
@@ -210,7 +215,7 @@ fn needs(call: &mut WindowFunction) -> Result<Needs> {
         WindowFunctionDefinition::WindowUDF(_) => match name.as_str() {
             name if BY_ROW.contains(&name) => Ok(Needs::Total),
             name if BY_PEERS.contains(&name) => Ok(Needs::Nothing),
-            _ => refuse(format!("the window function `{name}` is not known to give the same on every run"), "use another one"),
+            _ => refuse(format!("the window function `{name}` is not known to be deterministic"), "use a different window function"),
         },
         WindowFunctionDefinition::AggregateUDF(_) => match kind(&name)? {
             Kind::Commutative => Ok(Needs::TotalForRows),
@@ -242,19 +247,22 @@ fn order(call: &mut WindowFunction, node: &Window, wanted: &Wanted) -> Result<()
     break_by_columns(&mut call.params.order_by, node.input.schema(), wanted, &call.params.partition_by)
 }
 
-/// True for a frame whose ends are so many rows away. One that spans the whole partition counts none.
+/// Returns whether this is a ROWS frame that does not span the entire partition.
 fn counts_rows(frame: &WindowFrame) -> bool {
     frame.units == WindowFrameUnits::Rows && !(frame.start_bound.is_unbounded() && frame.end_bound.is_unbounded())
 }
 
-/// True for a frame whose ends lie so much away in values or groups of peers.
+/// Returns whether this is a RANGE or GROUPS frame with an offset.
 fn compares_values(frame: &WindowFrame) -> bool {
     let offset = |bound: &WindowFrameBound| *bound != WindowFrameBound::CurrentRow && !bound.is_unbounded();
     frame.units != WindowFrameUnits::Rows && (offset(&frame.start_bound) || offset(&frame.end_bound))
 }
 
-/// Window functions of one node must share their sort keys: each order gets a node, longest order first, so that the
-/// shorter ones find their rows sorted already. A projection puts the columns back in their places.
+/// Rebuilds a window node as one node per distinct sort key, because the functions of one node must share their sort
+/// key.
+///
+/// The longest key comes first, so that shorter ones find their input already sorted. A projection restores the column
+/// order.
 fn rebuild(node: Window, exprs: Vec<Expr>) -> Result<LogicalPlan> {
     let before = Arc::clone(&node.schema);
     let mut groups: Vec<(SortKey, Vec<Expr>)> = Vec::new();
@@ -273,7 +281,7 @@ fn rebuild(node: Window, exprs: Vec<Expr>) -> Result<LogicalPlan> {
     restore::columns(Arc::unwrap_or_clone(input), &before)
 }
 
-/// Expressions that rows are sorted by, and which of them split the rows.
+/// The sort expressions of a window, each with whether it is a partition key.
 type SortKey = Vec<(SortExpr, bool)>;
 
 fn sort_key(expr: &Expr) -> Result<SortKey> {

@@ -74,8 +74,8 @@ pub(super) struct JoinInput {
 /// The lineage of a plan.
 #[derive(Default)]
 pub(super) struct ColumnLineage {
-    /// `None` stands for the result of an aggregate, a window function or a subquery, for the input of a join, or for
-    /// a bundle of columns.
+    /// The column of each origin. `None` represents the result of an aggregate, a window function or a subquery, the
+    /// input of a join, or a bundle of columns.
     pub origins: Vec<Option<ScanColumn>>,
     pub outputs: Vec<(String, ValueSources)>,
     pub predicates: Vec<PredicateUse>,
@@ -84,9 +84,9 @@ pub(super) struct ColumnLineage {
     pub conditions: OriginSet,
     /// The origins that rows are grouped, sorted or deduplicated by.
     pub keys: OriginSet,
-    /// The origins that the query does more with than pass them on.
+    /// The origins that the query computes with, rather than only passing them through.
     pub computed: OriginSet,
-    /// The origins of expressions that give other results for a whole float than for the same integer.
+    /// The origins of expressions whose result differs between an integer and a float with the same value.
     pub integer_sensitive: OriginSet,
     /// The number of columns in each origin that is a bundle. Their origins follow that of the bundle.
     bundle_lengths: HashMap<usize, usize>,
@@ -362,7 +362,7 @@ fn expand_bundles(origins: &mut OriginSet, lengths: &HashMap<usize, usize>) {
 const INTEGER_FUNCTIONS: [&str; 8] = ["array_element", "bit_and", "bit_or", "bit_xor", "factorial", "gcd", "hash_random", "lcm"];
 
 /// Returns whether an operation may fail or give another result if its integer operands are replaced by floats. This
-/// holds for integer division, bitwise operators, hashes, and anything that makes text or a date.
+/// holds for integer division, bitwise operators, hashes, and anything that produces a string or a date.
 fn needs_integers(expr: &Expr, schema: &DFSchema) -> bool {
     use Operator as O;
     let kind = || expr.get_type(schema).ok();

@@ -39,7 +39,7 @@ const PREPARED: &str = "prepared";
 /// A job's query and the views that it may read.
 #[derive(Clone)]
 pub struct JobQuery {
-    /// The query's place in the job file.
+    /// The query's path in the job file.
     pub path: String,
     /// The text of the query.
     pub text: String,
@@ -48,7 +48,7 @@ pub struct JobQuery {
 }
 
 impl JobQuery {
-    /// Returns the query as the job has it. Without `prepare`, it selects the job's last table.
+    /// Returns the job's query. Without `prepare`, it selects the job's last table.
     pub fn new(job: &Job) -> Result<Self, JobError> {
         let Some(last) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables")) };
         let view = |table: &Table| Some(View { name: table.name.clone(), sql: table.sql.clone()?, again: table.again });
@@ -65,7 +65,8 @@ impl JobQuery {
 pub struct Adaptation {
     /// Warnings about the tables.
     pub warnings: Vec<String>,
-    /// The query with no change but the removed filters and the outer joins, if a filter was removed. Files must be pruned by this one.
+    /// The query with only the filter removals and outer joins applied, if a filter was removed. Files must be pruned
+    /// with this query.
     pub unfiltered: Option<JobQuery>,
 }
 
@@ -122,7 +123,7 @@ pub fn adapt<'a>(
         let mut label_joins = BTreeMap::new();
         for side in [JoinSide::Left, JoinSide::Right] {
             let is_candidate = lineage.joins.iter().any(|join| join.is_inner && usage.supplies_label(join, side));
-            // A plan does not say where its joins are in the text, so each join is tried as an outer join.
+            // A plan does not record where its joins are in the SQL, so each join is tried as an outer join.
             for number in 0..if is_candidate { join_count } else { 0 } {
                 let mut trial = marked.clone();
                 make_outer_joins(&mut trial, None, &BTreeMap::from([(number, side)]));

@@ -127,7 +127,7 @@ fn needs_conversion(given: &DataType, trained: &DataType, usage: &QueryUsage<'_>
 }
 
 /// Returns whether a query can compute with a file's own type, which may hold values that the training type cannot:
-/// fractions where training had integers, or numbers where it had text.
+/// fractions where training had integers, or numbers where it had strings.
 fn query_can_read(given: &DataType, trained: &DataType, is_integer_sensitive: bool) -> bool {
     match trained {
         DataType::Utf8 => true,

@@ -18,7 +18,7 @@ pub(super) struct QueryUsage<'a> {
     pub needed: ColumnSet<'a>,
     /// The columns that the label depends on, if the label is required.
     pub label: ColumnSet<'a>,
-    /// The columns that the query does more with than pass them on.
+    /// The columns that the query computes with, rather than only passing them through.
     pub computed: ColumnSet<'a>,
     /// The columns for which it matters whether their type is an integer or a float.
     pub integer_sensitive: ColumnSet<'a>,
@@ -31,7 +31,7 @@ pub(super) struct QueryUsage<'a> {
 }
 
 impl<'a> QueryUsage<'a> {
-    /// Analyses a query. `absent` holds the training columns that the new tables lack.
+    /// Analyzes a query. `absent` holds the training columns that the new tables lack.
     pub fn analyse(lineage: &'a ColumnLineage, input: &ScoringInput, roles: &Roles, absent: &ColumnSet<'_>) -> Self {
         let features = sources_of(lineage, &input.features);
         let label = sources_of(lineage, roles.target.iter().chain(&roles.weight));

@@ -1,4 +1,4 @@
-//! Which columns a FROM clause gives: it is planned as `SELECT * FROM …` among the WITH parts that it sees.
+//! Resolves the columns of a FROM clause, by planning it as `SELECT * FROM …` with the CTEs that are in scope.
 
 use std::sync::Arc;
 
@@ -13,17 +13,17 @@ use futures::FutureExt;
 
 use super::super::catalog::Scope;
 
-/// A column as a SELECT may name it.
+/// A column with its optional table qualifier.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Column {
-    /// Its table, where it has one.
+    /// The table qualifier, if any.
     pub(super) table: Option<TableReference>,
-    /// Its name.
+    /// The column name.
     pub(super) name: String,
 }
 
 impl Column {
-    /// The column in the words of SQL.
+    /// Returns the column as a quoted SQL identifier.
     pub(super) fn written(&self) -> ast::Expr {
         let quoted = |name: &str| ast::Ident::with_quote('"', name);
         let mut parts = match &self.table {
@@ -37,12 +37,12 @@ impl Column {
     }
 }
 
-/// Tables and views, and the WITH parts around the query at hand.
+/// Resolves columns against the tables, the views and the CTEs in scope for the current query.
 pub(super) struct Known<'a> {
     scope: &'a Scope,
-    /// Parts of each open query, outermost first. They are complete: all that stands in them has been rewritten.
+    /// The CTEs of each enclosing query, outermost first. They have already been rewritten.
     open: Vec<Vec<Cte>>,
-    /// WITH parts that are still to come: the address of their query, and the rest of the part.
+    /// The CTEs that have not been visited yet, each with the address of its query.
     coming: Vec<(*const Query, Cte)>,
 }
 
@@ -51,7 +51,7 @@ impl<'a> Known<'a> {
         Self { scope, open: Vec::new(), coming: Vec::new() }
     }
 
-    /// A query whose WITH parts will be met one after the other.
+    /// Starts a query whose CTEs will be visited and rewritten in order.
     pub(super) fn begin(&mut self, query: &Query) {
         self.open.push(Vec::new());
         for part in query.with.iter().flat_map(|w| &w.cte_tables) {
@@ -59,7 +59,7 @@ impl<'a> Known<'a> {
         }
     }
 
-    /// The end of a query, which may be a WITH part of the one around it.
+    /// Ends a query. If it defines a CTE of the enclosing query, brings that CTE into scope.
     pub(super) fn end(&mut self, query: &Query) {
         self.open.pop();
         let address = std::ptr::from_ref(query);
@@ -70,17 +70,17 @@ impl<'a> Known<'a> {
         }
     }
 
-    /// Steps into a query that is complete.
+    /// Enters a query that has already been rewritten, and brings its CTEs into scope.
     pub(super) fn enter(&mut self, query: &Query) {
         self.open.push(query.with.iter().flat_map(|w| w.cte_tables.iter().cloned()).collect());
     }
 
-    /// Steps out of it.
+    /// Leaves the query that was entered last.
     pub(super) fn leave(&mut self) {
         self.open.pop();
     }
 
-    /// Columns of a FROM clause in their order; `None` where it cannot be planned by itself.
+    /// Returns the columns of a FROM clause in order, or `None` if it cannot be planned on its own.
     pub(super) fn columns(&self, from: &[TableWithJoins]) -> Option<Vec<Column>> {
         if from.is_empty() {
             return Some(Vec::new());
@@ -103,7 +103,7 @@ impl<'a> Known<'a> {
     }
 }
 
-/// `SELECT … FROM …`
+/// Builds the query `SELECT items FROM from`.
 pub(super) fn select(items: Vec<SelectItem>, from: &[TableWithJoins]) -> Option<Box<Query>> {
     let parsed = Parser::parse_sql(&GenericDialect {}, "SELECT 1").ok()?;
     let Some(ast::Statement::Query(mut query)) = parsed.into_iter().next() else { return None };

@@ -1,10 +1,10 @@
-//! Kinds of joins by the words that the planner knows; what it does not know is refused with what says the same.
+//! Normalizes join types to those that DataFusion supports, and rejects the others with a suggested equivalent.
 
 use datafusion::sql::sqlparser::ast::{JoinConstraint, JoinOperator, TableFactor, TableWithJoins};
 
 use super::Refused;
 
-/// Names the joins of a FROM clause as the planner does.
+/// Normalizes the join types of a FROM clause.
 pub(super) fn name(from: &mut [TableWithJoins]) -> Result<(), Refused> {
     for tables in from {
         nested(&mut tables.relation)?;
@@ -32,7 +32,7 @@ fn operator(operator: &mut JoinOperator) -> Result<(), Refused> {
         J::CrossJoin(on) if *on != JoinConstraint::None => return refused("CROSS JOIN with ON or USING", "write JOIN"),
         J::CrossApply => return refused("CROSS APPLY", "write JOIN LATERAL (…) AS name ON true"),
         J::OuterApply => return refused("OUTER APPLY", "write LEFT JOIN LATERAL (…) AS name ON true"),
-        J::AsOf { .. } => return refused("ASOF JOIN", "write a join by the key and the time, and keep one row with DISTINCT ON"),
+        J::AsOf { .. } => return refused("ASOF JOIN", "join on the key and the time, and keep one row with DISTINCT ON"),
         J::StraightJoin(_) => return refused("STRAIGHT_JOIN", "write JOIN"),
         J::ArrayJoin | J::LeftArrayJoin | J::InnerArrayJoin => return refused("ARRAY JOIN", "write CROSS JOIN UNNEST(…)"),
         _ => {}

@@ -1,5 +1,5 @@
-//! A name that stands for a column of several joined tables is written out, also in subqueries that know no other column
-//! of that name.
+//! Replaces references to a column merged by USING or NATURAL with its expression. This includes subqueries that have
+//! no column of that name themselves.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -10,10 +10,10 @@ use super::columns::Known;
 use super::using::Tables;
 use crate::sql::walk::{expressions, walk};
 
-/// What names stand for.
+/// The expression of each merged column, by name.
 pub(super) type Names = BTreeMap<String, Expr>;
 
-/// Merged columns of tables side by side whose name is not that of another column too.
+/// Returns the merged columns of `tables` whose names are unambiguous.
 pub(super) fn names(tables: &[&Tables]) -> Names {
     let shown = || tables.iter().flat_map(|t| &t.shown);
     let mut names: Names = shown().filter(|c| c.merged).map(|c| (c.name.clone(), c.expr.clone())).collect();
@@ -21,7 +21,7 @@ pub(super) fn names(tables: &[&Tables]) -> Names {
     names
 }
 
-/// Writes out the names in an expression or a clause.
+/// Replaces references to the merged columns `names` in an expression or a clause.
 pub(super) fn replace(clause: &mut impl VisitMut, names: &Names, known: &mut Known<'_>) {
     if !names.is_empty() {
         let _ = walk(clause, &mut Replace { names: vec![names.clone()], known });
@@ -29,7 +29,7 @@ pub(super) fn replace(clause: &mut impl VisitMut, names: &Names, known: &mut Kno
 }
 
 struct Replace<'a, 'k> {
-    /// What names stand for in each open query and lambda, outermost first.
+    /// The merged columns visible in each enclosing query and lambda, outermost first.
     names: Vec<Names>,
     known: &'a mut Known<'k>,
 }
@@ -40,7 +40,7 @@ impl Replace<'_, '_> {
         self.names.last()?.get(&ident.value)
     }
 
-    /// Names that a subquery has no columns of its own for.
+    /// Returns the merged columns that a subquery does not shadow with its own columns.
     fn left_over(&self, query: &mut Query) -> Names {
         let mentioned = expressions(query, |e| match self.find(e) {
             Some(_) => ControlFlow::Break(()),
@@ -55,7 +55,7 @@ impl Replace<'_, '_> {
         for select in selects {
             let Some(columns) = self.known.columns(&select.from) else { return Names::new() };
             columns.iter().for_each(|c| drop(names.remove(&c.name)));
-            // ORDER BY and the like may mean the name of an output.
+            // ORDER BY and similar clauses may refer to an output alias.
             for item in &select.projection {
                 if let SelectItem::ExprWithAlias { alias, .. } = item {
                     names.remove(&alias.value);

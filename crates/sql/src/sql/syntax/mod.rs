@@ -1,11 +1,12 @@
-//! What the planner would take for something else is written otherwise before it sees it, innermost query first: only names
-//! are looked up here, no value is computed.
+//! Syntax tree rewrites for SQL that DataFusion's planner would misinterpret.
 //!
-//! | SQL | what becomes of it | where |
+//! They run before planning, innermost query first. They only resolve names and never evaluate anything.
+//!
+//! | SQL | Rewritten to | Module |
 //! |---|---|---|
-//! | USING, NATURAL | ON, and what the common columns stand for | `using`, `merged` |
-//! | `*` of such joins, and with REPLACE or ILIKE | its columns | `star` |
-//! | windows built on named ones | windows in full | `windows` |
+//! | USING, NATURAL | ON, with explicit expressions for the common columns | `using`, `merged_columns` |
+//! | `*` over such joins, or with REPLACE or ILIKE | an explicit column list | `wildcard` |
+//! | windows that extend a named window | complete window specifications | `named_windows` |
 //! | SEMI JOIN, ANTI JOIN | LEFT SEMI JOIN, LEFT ANTI JOIN | `joins` |
 //! | `FROM t` | `SELECT * FROM t` | |
 //! | `SELECT *` of a wide table | the table, without a projection | `wide_table` |
@@ -37,7 +38,7 @@ use super::catalog::Scope;
 use super::message;
 use super::walk::walk;
 
-/// What cannot be written otherwise, and the remedy.
+/// The message and hint for syntax that cannot be rewritten.
 type Refused = (String, String);
 
 /// Rewrites a statement whose parameters are bound.
@@ -48,7 +49,7 @@ pub(super) fn rewrite(statement: &mut ast::Statement, scope: &Scope, path: &str)
     }
 }
 
-/// An error for an outer join whose USING could not be rewritten: its columns depend on the outer query.
+/// Returns an error for an outer join whose USING could not be rewritten because its columns depend on the outer query.
 pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
     let mut left_over = false;
     let walk = plan.apply_with_subqueries(|node| {
@@ -59,7 +60,7 @@ pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
     match (walk, left_over) {
         (Ok(_), false) => Ok(()),
         (Err(e), _) => Err(JobError::at(path, message(&e))),
-        _ => Err(JobError::at(path, "USING beside a table that refers to the outer query is not supported yet").hint("write ON")),
+        _ => Err(JobError::at(path, "USING with a table that refers to the outer query is not supported yet").hint("write ON")),
     }
 }
 
@@ -89,7 +90,7 @@ impl VisitorMut for Rewrite<'_> {
 }
 
 impl Rewrite<'_> {
-    /// The SELECTs of a UNION and the like; an ORDER BY after them sees only their output.
+    /// Rewrites the SELECTs of a set operation such as UNION. An ORDER BY after it sees only its output columns.
     fn set(&mut self, body: &mut SetExpr) -> Result<(), Refused> {
         match body {
             SetExpr::Select(select) => self.select(select, None),
@@ -118,7 +119,8 @@ impl Rewrite<'_> {
         Ok(())
     }
 
-    /// Rewrites the joins of a SELECT. One whose tables cannot be planned stays as it is: the planner says why.
+    /// Rewrites the joins of a SELECT and returns their columns. If a table cannot be planned, leaves the SELECT
+    /// unchanged for the planner to report.
     fn tables(&mut self, select: &mut Select) -> Result<Option<Tables>, Refused> {
         let (mut from, mut all) = (select.from.clone(), Tables::default());
         for i in 0..from.len() {
@@ -132,6 +134,7 @@ impl Rewrite<'_> {
         Ok(Some(all))
     }
 
+    /// Replaces references to merged join columns in all clauses of a SELECT.
     fn write_names(&mut self, select: &mut Select, order: Option<&mut OrderBy>, tables: &Tables) {
         let mut names = merged::names(&[tables]);
         if names.is_empty() {
@@ -149,7 +152,7 @@ impl Rewrite<'_> {
         merged::replace(&mut select.group_by, &names, &mut self.known);
         merged::replace(&mut select.having, &names, &mut self.known);
         merged::replace(&mut select.qualify, &names, &mut self.known);
-        // These see the names of the output first.
+        // In DISTINCT ON and ORDER BY, output column names take precedence.
         without_outputs(&mut names, select, tables);
         if let Some(Distinct::On(on)) = &mut select.distinct {
             merged::replace(on, &names, &mut self.known);
@@ -160,7 +163,7 @@ impl Rewrite<'_> {
     }
 }
 
-/// Takes away the names that a SELECT gives to its columns.
+/// Removes the names that are also output columns of the SELECT.
 fn without_outputs(names: &mut Names, select: &Select, tables: &Tables) {
     let mut outputs = BTreeSet::new();
     for item in &select.projection {
@@ -180,7 +183,7 @@ fn without_outputs(names: &mut Names, select: &Select, tables: &Tables) {
     names.retain(|name, _| !outputs.contains(name));
 }
 
-/// The SELECTs of a query's body.
+/// Collects the SELECTs of a query body.
 fn selects<'q>(body: &'q SetExpr, found: &mut Vec<&'q Select>) {
     match body {
         SetExpr::Select(select) => found.push(select),

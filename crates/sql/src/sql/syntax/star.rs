@@ -1,5 +1,5 @@
-//! `*` written out, where the planner would drop what is said beside it (REPLACE of a column that is not there, ILIKE) or
-//! would give the columns of joined tables twice.
+//! Expands `*` where DataFusion would ignore a modifier (ILIKE, or REPLACE of a missing column) or would return the
+//! common columns of a join twice.
 
 use arrow::array::{BooleanArray, StringArray};
 use arrow::compute::kernels::comparison::ilike;
@@ -12,7 +12,7 @@ use super::using::Tables;
 
 type Named = (String, Expr);
 
-/// True for a `*` with something beside it that the planner would drop.
+/// Returns whether `item` is a `*` with a modifier that DataFusion would ignore.
 pub(super) fn is_more(item: &SelectItem) -> bool {
     match item {
         SelectItem::Wildcard(options) | SelectItem::QualifiedWildcard(_, options) => says_more(options),
@@ -24,7 +24,7 @@ fn says_more(options: &WildcardAdditionalOptions) -> bool {
     options.opt_ilike.is_some() || options.opt_replace.is_some()
 }
 
-/// The items of a SELECT with `*` written out; `merged`: the tables have columns in common.
+/// Returns the SELECT items with `*` expanded. `merged` is true if USING or NATURAL merges columns of the tables.
 pub(super) fn expand(items: Vec<SelectItem>, tables: &Tables, merged: bool) -> Result<Vec<SelectItem>, Refused> {
     let mut expanded = Vec::with_capacity(items.len());
     for item in items {
@@ -40,7 +40,7 @@ pub(super) fn expand(items: Vec<SelectItem>, tables: &Tables, merged: bool) -> R
                 continue;
             }
         };
-        // The planner refuses these in its own words.
+        // Leave RENAME and aliases for DataFusion to reject.
         match options.opt_rename.is_some() || options.opt_alias.is_some() {
             true => expanded.push(item),
             false => expanded.extend(chosen(columns, options)?.into_iter().map(selected)),
@@ -49,7 +49,7 @@ pub(super) fn expand(items: Vec<SelectItem>, tables: &Tables, merged: bool) -> R
     Ok(expanded)
 }
 
-/// A column of a SELECT under its own name.
+/// Returns a SELECT item for an expression, with an alias unless it is a plain column.
 pub(super) fn selected((name, expr): Named) -> SelectItem {
     match &expr {
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) => SelectItem::UnnamedExpr(expr),
@@ -57,18 +57,18 @@ pub(super) fn selected((name, expr): Named) -> SelectItem {
     }
 }
 
-/// What the words beside a `*` leave of its columns.
+/// Applies the ILIKE, EXCLUDE, EXCEPT and REPLACE modifiers to the columns of a `*`.
 fn chosen(mut columns: Vec<Named>, options: &WildcardAdditionalOptions) -> Result<Vec<Named>, Refused> {
     let missing = |columns: &[Named], name: &str, clause: &str| {
         let known: Vec<_> = columns.iter().take(40).map(|(name, _)| name.as_str()).collect();
-        (format!("column `{name}` of {clause} is not among those of `*`"), format!("known columns: {}", known.join(", ")))
+        (format!("column `{name}` in {clause} is not one of the columns of `*`"), format!("known columns: {}", known.join(", ")))
     };
     if let Some(like) = &options.opt_ilike {
         let fits = matching(&columns, &like.pattern);
         let mut fits = fits.iter();
         columns.retain(|_| fits.next().flatten().unwrap_or_default());
         if columns.is_empty() {
-            return Err((format!("no column is ILIKE '{}'", like.pattern), "% stands for any letters, _ for one".to_owned()));
+            return Err((format!("no column name matches ILIKE '{}'", like.pattern), "% matches any sequence of characters, and _ matches one character".to_owned()));
         }
     }
     for name in left_out(options) {

@@ -1,5 +1,7 @@
-//! USING and NATURAL become ON, and the columns that they merge get a meaning of their own: that of the left table for
-//! inner and left joins, that of the right one for right joins, the one that is there for full joins.
+//! Rewrites USING and NATURAL joins to ON.
+//!
+//! A merged column takes its value from the left table in inner and left joins, from the right table in right joins,
+//! and from whichever is not null in full joins.
 
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, Join,
@@ -9,22 +11,22 @@ use datafusion::sql::sqlparser::ast::{
 use super::columns::{self, Column, Known};
 use super::{Refused, merged, star};
 
-/// A column that `*` gives.
+/// A column in the expansion of `*`.
 #[derive(Debug, Clone)]
 pub(super) struct Shown {
     pub(super) name: String,
-    /// What it stands for.
+    /// The expression that computes the column.
     pub(super) expr: Expr,
-    /// True for a column of several tables: its name alone means `expr`.
+    /// Whether the column was merged from several tables. Its unqualified name then means `expr`.
     pub(super) merged: bool,
 }
 
-/// Tables side by side.
+/// The columns of one or more joined tables.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Tables {
-    /// What `*` gives.
+    /// The columns that `*` expands to.
     pub(super) shown: Vec<Shown>,
-    /// Columns of each table, the merged ones too.
+    /// The columns of every table, including both sides of merged columns.
     pub(super) all: Vec<Column>,
 }
 
@@ -34,14 +36,14 @@ impl Tables {
         Self { shown, all }
     }
 
-    /// Tables and others beside them.
+    /// Appends the columns of `other`.
     pub(super) fn with(mut self, other: Self) -> Self {
         self.shown.extend(other.shown);
         self.all.extend(other.all);
         self
     }
 
-    /// Columns of one table.
+    /// Returns the columns of one table.
     pub(super) fn of_table(&self, name: &ObjectName) -> impl Iterator<Item = &Column> {
         let name = name.0.last().and_then(|part| part.as_ident()).map(|i| i.value.clone());
         self.all.iter().filter(move |c| c.table.as_ref().map(|t| t.table()) == name.as_deref())
@@ -54,17 +56,17 @@ impl Tables {
             (None, _) => {
                 let known: Vec<_> = self.shown.iter().take(40).map(|c| c.name.as_str()).collect();
                 let what = format!("column `{name}` of USING is missing on one side of the join");
-                Err((what, format!("that side has: {}; or write ON", known.join(", "))))
+                Err((what, format!("that side has the columns {}; or use ON", known.join(", "))))
             }
             (Some(_), Some(_)) => {
-                let what = format!("column `{name}` of USING stands twice on one side of the join");
-                Err((what, "write ON with the table's name before the column".to_owned()))
+                let what = format!("column `{name}` of USING is ambiguous on one side of the join");
+                Err((what, "use ON, and qualify the column with its table name".to_owned()))
             }
         }
     }
 }
 
-/// True where a join names its columns by USING or NATURAL.
+/// Returns whether any join in `tables` uses USING or NATURAL.
 pub(super) fn is_used(tables: &TableWithJoins) -> bool {
     let inner = |table: &TableFactor| match table {
         TableFactor::NestedJoin { table_with_joins, .. } => is_used(table_with_joins),
@@ -77,7 +79,8 @@ pub(super) fn is_used(tables: &TableWithJoins) -> bool {
     inner(&tables.relation) || tables.joins.iter().any(|join| inner(&join.relation) || by_name(join))
 }
 
-/// Rewrites one item of a FROM clause; `before`: the items to its left. `None` where its columns cannot be known.
+/// Rewrites one item of a FROM clause and returns its columns, or `None` if they cannot be resolved. `before` holds the
+/// items to its left.
 pub(super) fn rewrite(
     before: &[TableWithJoins],
     item: &mut TableWithJoins,
@@ -93,7 +96,7 @@ pub(super) fn rewrite(
     Ok(Some(left))
 }
 
-/// Columns of one table, whose joins are rewritten if it is itself made of several.
+/// Returns the columns of one table factor, and rewrites its joins if it is a nested join.
 fn table(
     before: &[TableWithJoins],
     beside: Option<&TableWithJoins>,
@@ -106,7 +109,7 @@ fn table(
     if let TableFactor::NestedJoin { table_with_joins, alias } = table
         && is_used(table_with_joins)
     {
-        // Under a name of its own it gives what `*` does.
+        // An aliased nested join exposes the columns of `*`, so turn it into a subquery.
         let Some(tables) = rewrite(before, table_with_joins, known)? else { return Ok(None) };
         let items = tables.shown.into_iter().map(|c| star::selected((c.name, c.expr))).collect();
         let Some(subquery) = columns::select(items, std::slice::from_ref(table_with_joins)) else { return Ok(None) };
@@ -116,7 +119,7 @@ fn table(
     if !matches!(table, TableFactor::Derived { lateral: true, .. } | TableFactor::UNNEST { .. }) {
         return Ok(known.columns(&[alone]).map(Tables::of));
     }
-    // It may read what stands to its left.
+    // A lateral subquery or UNNEST may read the tables to its left, so plan it together with them.
     let mut left = before.to_vec();
     left.extend(beside.cloned());
     let Some(width) = known.columns(&left).map(|columns| columns.len()) else { return Ok(None) };
@@ -124,7 +127,8 @@ fn table(
     Ok(known.columns(&left).map(|mut columns| Tables::of(columns.split_off(width))))
 }
 
-/// What a join is, as far as the names of its columns go.
+/// The properties of a join that determine its output columns. `left` and `right` are true if that side's columns are
+/// returned.
 struct Parts<'a> {
     constraint: &'a mut JoinConstraint,
     key: Key,
@@ -132,7 +136,7 @@ struct Parts<'a> {
     right: bool,
 }
 
-/// The side whose value a merged column has.
+/// The side that supplies the value of a merged column.
 #[derive(Clone, Copy)]
 enum Key {
     Left,
@@ -153,6 +157,7 @@ fn parts(operator: &mut JoinOperator) -> Option<Parts<'_>> {
     Some(Parts { constraint, key, left, right })
 }
 
+/// Rewrites the constraint of one join to ON, and returns the join's columns.
 fn joined(mut left: Tables, mut right: Tables, operator: &mut JoinOperator, known: &mut Known<'_>) -> Result<Tables, Refused> {
     let Some(Parts { constraint, key, left: shows_left, right: shows_right }) = parts(operator) else {
         return Ok(left.with(right));
@@ -199,7 +204,7 @@ fn name(name: &ObjectName) -> Result<String, Refused> {
     .ok_or_else(|| (format!("`{name}` in USING is not the name of a column"), "write USING (column, …) or ON".to_owned()))
 }
 
-/// All conditions together, as a tree that is no deeper than it must be.
+/// Combines conditions with AND as a balanced tree, to limit the recursion depth.
 fn all(mut conditions: Vec<Expr>) -> Expr {
     if conditions.len() < 2 {
         return conditions.pop().unwrap_or_else(|| Expr::value(Value::Boolean(true)));

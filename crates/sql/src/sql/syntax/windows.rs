@@ -1,4 +1,4 @@
-//! Windows built on named ones: `OVER (w ORDER BY x)`, `WINDOW a AS (…), b AS (a ORDER BY x)`, in full.
+//! Expands references to named windows, as in `OVER (w ORDER BY x)` and `WINDOW a AS (…), b AS (a ORDER BY x)`.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -10,7 +10,7 @@ use datafusion::sql::sqlparser::ast::{
 use super::Refused;
 use crate::sql::walk::walk;
 
-/// Replaces every mention of a named window of a SELECT by what it says.
+/// Replaces every reference to a named window in a SELECT with its complete specification.
 pub(super) fn write_out(select: &mut Select) -> Result<(), Refused> {
     let mut windows = BTreeMap::new();
     for NamedWindowDefinition(name, window) in &select.named_window {
@@ -19,7 +19,7 @@ pub(super) fn write_out(select: &mut Select) -> Result<(), Refused> {
             NamedWindowExpr::WindowSpec(spec) => full(&windows, spec)?,
         };
         if windows.insert(name.value.clone(), spec).is_some() {
-            return Err((format!("the window `{name}` is defined twice"), "give one of them another name".to_owned()));
+            return Err((format!("the window `{name}` is defined twice"), "rename one of them".to_owned()));
         }
     }
     let mut visit = WriteOut { windows, depth: 0 };
@@ -37,7 +37,7 @@ type Windows = BTreeMap<String, WindowSpec>;
 
 struct WriteOut {
     windows: Windows,
-    /// Subqueries around the expression at hand: they have windows of their own.
+    /// The number of subqueries around the current expression. Subqueries have their own named windows.
     depth: usize,
 }
 
@@ -78,17 +78,17 @@ fn find<'w>(windows: &'w Windows, name: &str) -> Result<&'w WindowSpec, Refused>
     })
 }
 
-/// A window with what it takes over from the named one that it is built on.
+/// Returns `spec` merged with the named window that it extends, if any.
 fn full(windows: &Windows, spec: &WindowSpec) -> Result<WindowSpec, Refused> {
     let Some(name) = &spec.window_name else { return Ok(spec.clone()) };
     let base = find(windows, &name.value)?;
     let twice = [
         (!spec.partition_by.is_empty(), "another PARTITION BY"),
         (!spec.order_by.is_empty() && !base.order_by.is_empty(), "another ORDER BY"),
-        (base.window_frame.is_some(), "brackets, as it has a frame"),
+        (base.window_frame.is_some(), "parentheses, because it has a frame"),
     ];
     if let Some((_, what)) = twice.iter().find(|(there, _)| *there) {
-        let remedy = "write the window in full, or name it without brackets: OVER w";
+        let remedy = "write out the complete window, or refer to it without parentheses: OVER w";
         return Err((format!("the window `{name}` cannot be used with {what}"), remedy.to_owned()));
     }
     let mut spec = spec.clone();
