@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Checks the files of this folder with offline validators; no cloud and no cluster is asked.
+# Checks the files in this directory with offline validators, without contacting a cloud or a cluster.
 #
 #   deploy/check.sh [TOOLS]
 #
-# For Debian or Ubuntu with micromamba. The first run installs the validators into TOOLS (1.6 GB, mostly Terraform's AWS provider).
+# Requires Debian or Ubuntu with micromamba. The first run installs the validators into TOOLS (1.6 GB, mostly
+# Terraform's AWS provider).
 set -euo pipefail
 tools="$(realpath -m "${1:-${XDG_CACHE_HOME:-$HOME/.cache}/sheaf-ci/tools}")/deploy"
 cd "$(dirname "$0")"
@@ -24,7 +25,7 @@ install_tools() {
   micromamba create --quiet --yes --prefix "$tools/conda" -c conda-forge "${conda[@]}"
   python3 -m venv "$tools/python"
   "$tools/python/bin/pip" install --quiet --disable-pip-version-check "${pypi[@]}"
-  # Unpacked only: installed, the one would start a server and the other take over the next boot.
+  # Only unpack these packages. Installing them would start a Prometheus server and run cloud-init at the next boot.
   [ "$EUID" -ne 0 ] || apt-get update -qq
   local promtool=prometheus
   [ -z "$(apt-cache madison promtool)" ] || promtool=promtool
@@ -43,16 +44,16 @@ fi
 step systemd
 mkdir "$work/units"
 for unit in systemd/*; do
-  # The programs are not installed here.
+  # The binaries are not installed on this machine, so substitute /bin/true.
   sed -E 's#^ExecStart=/usr/local/bin/(sheaf|sheaf-spot-watch) #ExecStart=/bin/true #' "$unit" >"$work/units/${unit##*/}"
 done
-# It ends with 0 on keys that it does not know, so any word is a failure.
+# systemd-analyze exits with 0 for unknown keys, so treat any output as a failure.
 said=$(systemd-analyze verify --man=no --recursive-errors=no "$work"/units/* 2>&1) || fail "$said"
 [ -z "$said" ] || fail "$said"
 
 step terraform
 export CHECKPOINT_DISABLE=1 TF_CLI_CONFIG_FILE="$work/terraformrc" TF_DATA_DIR="$work/terraform"
-# With the provider named here, `validate` needs no `init`. It warns of that.
+# With this provider override, `terraform validate` works without `init`, although it prints a warning.
 printf 'provider_installation {\n dev_overrides {\n "hashicorp/aws" = "%s"\n }\n}\n' \
   "$tools"/conda/plugins/*/hashicorp/aws/*/* >"$TF_CLI_CONFIG_FILE"
 terraform fmt -check -diff -recursive terraform
@@ -67,7 +68,7 @@ python3 check.py "$work" "$tools/debian/usr/lib/python3/dist-packages/cloudinit/
 
 step kubernetes
 for version in 1.30 1.37; do
-  # A kind that it does not know is only a warning.
+  # The validator only warns about an unknown resource kind, so treat any output as a failure.
   said=$(kubernetes-validate --strict --quiet -k "$version" "$work/base.yaml" "$work/built-in.yaml" 2>&1) || fail "$said"
   [ -z "$said" ] || fail "$said"
 done

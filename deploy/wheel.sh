@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Builds the Python wheel, which has the program in it, into dist/ (or the folder that is named):
+# Builds the Python wheel, which includes the sheaf binary, into dist/ or the given directory:
 #
 #   deploy/wheel.sh [DIR]
 #
-# Needs Rust, a C compiler and maturin (pip install maturin). A wheel for Linux runs where glibc is as new as on the machine that built it.
+# Requires Rust, a C compiler and maturin (pip install maturin). A Linux wheel needs a glibc at least as new as that of
+# the build machine.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 mkdir -p "${1:-dist}"
@@ -15,7 +16,7 @@ for wheel in "$out"/*.whl; do
   size=$(wc -c <"$wheel")
   echo "$wheel: $((size / 1000000)) MB"
   if [ "$size" -gt "$most" ]; then
-    echo "larger than the 60 MB that a wheel may have" >&2
+    echo "the wheel exceeds the size limit of 60 MB" >&2
     exit 1
   fi
 done

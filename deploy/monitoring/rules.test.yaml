@@ -1,4 +1,4 @@
-# For `promtool test rules`: every alert, silent and firing. Series have a value a minute.
+# Tests for `promtool test rules`. Every alert is tested both inactive and firing. Series have one sample per minute.
 rule_files: [rules.yaml]
 tests:
   - name: SheafCoordinatorGone
@@ -13,15 +13,15 @@ tests:
         exp_alerts:
           - exp_labels: {namespace: a, severity: critical}
             exp_annotations:
-              summary: "A coordinator sends no metrics"
-              description: "Look at its log and at its agent. Exit code 70 is a full disk. Jobs go on when it is back."
+              summary: "A coordinator is not reporting metrics"
+              description: "Check the coordinator's log and its monitoring agent. Exit code 70 means that it could not write its Raft log, for example on a full disk. Jobs resume when it restarts."
       - eval_time: 25m
         alertname: SheafCoordinatorGone
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: "A coordinator sends no metrics"
-              description: "Look at its log and at its agent. Exit code 70 is a full disk. Jobs go on when it is back."
+              summary: "A coordinator is not reporting metrics"
+              description: "Check the coordinator's log and its monitoring agent. Exit code 70 means that it could not write its Raft log, for example on a full disk. Jobs resume when it restarts."
   - name: SheafProcessDown
     interval: 1m
     input_series:
@@ -34,8 +34,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: sheaf, instance: w1, severity: warning}
             exp_annotations:
-              summary: "w1 does not answer"
-              description: "Look at its log. Exit code 2 or 4 is a wrong option, a used token or a certificate that has ended."
+              summary: "w1 is not responding"
+              description: "Check the log of the process. Exit code 2 or 4 indicates an invalid option, an already used join token or an expired certificate."
   - name: SheafWorkWithoutWorkers
     interval: 1m
     input_series:
@@ -48,8 +48,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: "Work waits and there is no worker"
-              description: "Look at the scaler, the cloud's capacity and the workers' certificate."
+              summary: "Work is waiting, but no workers are active"
+              description: "Check the autoscaler, the available cloud capacity and the workers' certificate."
       - {eval_time: 32m, alertname: SheafWorkWithoutWorkers, exp_alerts: []}
   - name: SheafJobsQueued
     interval: 1m
@@ -62,8 +62,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: "The queue has not been empty for an hour"
-              description: "`sheaf jobs list` says why each job waits."
+              summary: "The job queue has not been empty for an hour"
+              description: "`sheaf jobs list` shows why each job is waiting."
   - name: SheafJobFailed
     interval: 1m
     input_series:
@@ -77,7 +77,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: "A job has failed"
-              description: "`sheaf jobs list` names it, `sheaf jobs show` has the error."
+              description: "Find the job with `sheaf jobs list`, and see its error with `sheaf jobs show`."
       - {eval_time: 50m, alertname: SheafJobFailed, exp_alerts: []}
   - name: SheafWorkersLost
     interval: 1m
@@ -91,8 +91,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: "Workers go without draining"
-              description: "Look for kills for lack of memory, and at the log of sheaf-spot-watch."
+              summary: "Workers are being lost without draining"
+              description: "Check for out-of-memory kills, and check the log of sheaf-spot-watch."
   - name: SheafWorkerCutOff
     interval: 1m
     input_series:
@@ -104,8 +104,8 @@ tests:
         exp_alerts:
           - exp_labels: {instance: w1, severity: warning}
             exp_annotations:
-              summary: "w1 runs and is in no cluster"
-              description: "Its log says whether the coordinator is out of reach or refuses it."
+              summary: "w1 is running but is not connected to a coordinator"
+              description: "The worker's log shows whether the coordinator is unreachable or is rejecting it."
   - name: SheafWorkersSpill
     interval: 1m
     input_series:
@@ -117,8 +117,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: info}
             exp_annotations:
-              summary: "Shards do not fit in memory"
-              description: "Training is faster with more workers or more --memory."
+              summary: "Workers are spilling shards to disk"
+              description: "The data does not fit in memory. Add workers or increase --memory to speed up training."
   - name: SheafLogSlow
     interval: 1m
     input_series:
@@ -132,8 +132,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: "The durable log is slow to write"
-              description: "Give the coordinator's --state a faster disk."
+              summary: "Writes to the Raft log are slow"
+              description: "Move the coordinator's --state directory to a faster disk."
   - name: SheafServeErrors
     interval: 1m
     input_series:
@@ -147,8 +147,8 @@ tests:
         exp_alerts:
           - exp_labels: {model: fraud, severity: critical}
             exp_annotations:
-              summary: "Over 1 % of the requests to fraud fail"
-              description: "Look at the servers' logs. If it began with a new version, roll that back."
+              summary: "More than 1% of the requests to fraud fail"
+              description: "Check the model servers' logs. If the errors began with a new model version, roll it back."
   - name: SheafServeSlow
     interval: 1m
     input_series:
@@ -162,8 +162,8 @@ tests:
         exp_alerts:
           - exp_labels: {model: fraud, severity: warning}
             exp_annotations:
-              summary: "Over 1 % of the requests to fraud take more than 250 ms"
-              description: "Add servers, or raise this limit if clients send large batches."
+              summary: "More than 1% of the requests to fraud take more than 250 ms"
+              description: "Add servers, or raise this alert's threshold if clients send large batches."
   - name: SheafServersDisagree
     interval: 1m
     input_series:
@@ -176,8 +176,8 @@ tests:
         exp_alerts:
           - exp_labels: {model: fraud, severity: warning}
             exp_annotations:
-              summary: "Servers answer by different versions of fraud"
-              description: "One has not followed the alias. Look at its log and its access to the store."
+              summary: "Model servers are serving different versions of fraud"
+              description: "A server has not loaded the version that the alias points to. Check its log and its access to the store."
       - {eval_time: 22m, alertname: SheafServersDisagree, exp_alerts: []}
   - name: SheafModelOutOfLimits
     interval: 1m
@@ -190,8 +190,8 @@ tests:
         exp_alerts:
           - exp_labels: {model: fraud, severity: warning}
             exp_annotations:
-              summary: "The model fraud is outside its limits"
-              description: "The dashboard has the figures by column. Mend the data, or train again."
+              summary: "The model fraud violates its monitoring thresholds"
+              description: "The dashboard shows the monitoring metrics by column. Fix the input data or retrain the model."
   - name: SheafModelUnwatched
     interval: 1m
     input_series:
@@ -203,8 +203,8 @@ tests:
         exp_alerts:
           - exp_labels: {model: fraud, severity: warning}
             exp_annotations:
-              summary: "The model fraud has not been measured for two days"
-              description: "See whether rows still come, and whether what measures them still runs."
+              summary: "The model fraud has had no monitoring data for two days"
+              description: "Check that the model still receives rows, and that the job or server that monitors it is running."
   - name: SheafTriggerRefused
     interval: 1m
     input_series:
@@ -217,16 +217,16 @@ tests:
         exp_alerts:
           - exp_labels: {trigger: nightly, outcome: refused, severity: warning}
             exp_annotations:
-              summary: "The job of the trigger nightly was refused"
-              description: "Look at the coordinator's log, and try the job with `sheaf plan`."
+              summary: "The job of the trigger nightly was rejected"
+              description: "Check the coordinator's log, and validate the job with `sheaf plan`."
       - {eval_time: 50m, alertname: SheafTriggerRefused, exp_alerts: []}
       - eval_time: 65m
         alertname: SheafTriggerRefused
         exp_alerts:
           - exp_labels: {trigger: nightly, outcome: refused, severity: warning}
             exp_annotations:
-              summary: "The job of the trigger nightly was refused"
-              description: "Look at the coordinator's log, and try the job with `sheaf plan`."
+              summary: "The job of the trigger nightly was rejected"
+              description: "Check the coordinator's log, and validate the job with `sheaf plan`."
   - name: SheafWebhookFails
     interval: 1m
     input_series:
@@ -239,6 +239,6 @@ tests:
         exp_alerts:
           - exp_labels: {outcome: failed, severity: warning}
             exp_annotations:
-              summary: "An alert did not reach its webhook"
-              description: "Look at the coordinator's log and at the webhook's address."
+              summary: "An alert could not be delivered to its webhook"
+              description: "Check the coordinator's log and the webhook's URL."
       - {eval_time: 50m, alertname: SheafWebhookFails, exp_alerts: []}

@@ -1,8 +1,8 @@
-# Alerts for Prometheus. Clusters are told apart by the label `namespace`; a single one needs none.
+# Prometheus alert rules. If you monitor several clusters, distinguish them with the label `namespace`.
 groups:
   - name: sheaf-cluster
     rules:
-      # None at all, or one of several that was there within a day.
+      # Fires if no coordinator reports metrics, or if one of several has stopped reporting within the last day.
       - alert: SheafCoordinatorGone
         expr: |
           absent(sheaf_term)
@@ -10,62 +10,62 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "A coordinator sends no metrics"
-          description: "Look at its log and at its agent. Exit code 70 is a full disk. Jobs go on when it is back."
+          summary: "A coordinator is not reporting metrics"
+          description: "Check the coordinator's log and its monitoring agent. Exit code 70 means that it could not write its Raft log, for example on a full disk. Jobs resume when it restarts."
       - alert: SheafProcessDown
         expr: up{job=~"sheaf|sheaf-serve"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "Look at its log. Exit code 2 or 4 is a wrong option, a used token or a certificate that has ended."
+          summary: "{{ $labels.instance }} is not responding"
+          description: "Check the log of the process. Exit code 2 or 4 indicates an invalid option, an already used join token or an expired certificate."
       - alert: SheafWorkWithoutWorkers
         expr: sum by (namespace) (sheaf_work_waiting) > 0 and sum by (namespace) (sheaf_workers{state="active"}) == 0
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "Work waits and there is no worker"
-          description: "Look at the scaler, the cloud's capacity and the workers' certificate."
+          summary: "Work is waiting, but no workers are active"
+          description: "Check the autoscaler, the available cloud capacity and the workers' certificate."
       - alert: SheafJobsQueued
         expr: sum by (namespace) (sheaf_jobs{state="queued"}) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The queue has not been empty for an hour"
-          description: "`sheaf jobs list` says why each job waits."
+          summary: "The job queue has not been empty for an hour"
+          description: "`sheaf jobs list` shows why each job is waiting."
       - alert: SheafJobFailed
         expr: sum by (namespace) (increase(sheaf_jobs_ended_total{outcome="failed"}[30m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "A job has failed"
-          description: "`sheaf jobs list` names it, `sheaf jobs show` has the error."
+          description: "Find the job with `sheaf jobs list`, and see its error with `sheaf jobs show`."
       - alert: SheafWorkersLost
         expr: sum by (namespace) (increase(sheaf_workers_left_total{reason!="drained"}[15m])) > 3
         labels: {severity: warning}
         annotations:
-          summary: "Workers go without draining"
-          description: "Look for kills for lack of memory, and at the log of sheaf-spot-watch."
+          summary: "Workers are being lost without draining"
+          description: "Check for out-of-memory kills, and check the log of sheaf-spot-watch."
       - alert: SheafWorkerCutOff
         expr: sheaf_connected == 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} runs and is in no cluster"
-          description: "Its log says whether the coordinator is out of reach or refuses it."
+          summary: "{{ $labels.instance }} is running but is not connected to a coordinator"
+          description: "The worker's log shows whether the coordinator is unreachable or is rejecting it."
       - alert: SheafWorkersSpill
         expr: sum by (namespace) (sheaf_spilled_bytes) > 0
         for: 30m
         labels: {severity: info}
         annotations:
-          summary: "Shards do not fit in memory"
-          description: "Training is faster with more workers or more --memory."
+          summary: "Workers are spilling shards to disk"
+          description: "The data does not fit in memory. Add workers or increase --memory to speed up training."
       - alert: SheafLogSlow
         expr: histogram_quantile(0.9, sum by (namespace, le) (rate(sheaf_log_write_seconds_bucket[5m]))) > 0.3
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The durable log is slow to write"
-          description: "Give the coordinator's --state a faster disk."
+          summary: "Writes to the Raft log are slow"
+          description: "Move the coordinator's --state directory to a faster disk."
   - name: sheaf-models
     rules:
       - alert: SheafServeErrors
@@ -75,48 +75,48 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Over 1 % of the requests to {{ $labels.model }} fail"
-          description: "Look at the servers' logs. If it began with a new version, roll that back."
+          summary: "More than 1% of the requests to {{ $labels.model }} fail"
+          description: "Check the model servers' logs. If the errors began with a new model version, roll it back."
       - alert: SheafServeSlow
         expr: histogram_quantile(0.99, sum by (namespace, model, le) (rate(sheaf_serve_request_seconds_bucket[5m]))) > 0.25
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Over 1 % of the requests to {{ $labels.model }} take more than 250 ms"
-          description: "Add servers, or raise this limit if clients send large batches."
+          summary: "More than 1% of the requests to {{ $labels.model }} take more than 250 ms"
+          description: "Add servers, or raise this alert's threshold if clients send large batches."
       - alert: SheafServersDisagree
         expr: max by (namespace, model) (sheaf_serve_model_version) != min by (namespace, model) (sheaf_serve_model_version)
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Servers answer by different versions of {{ $labels.model }}"
-          description: "One has not followed the alias. Look at its log and its access to the store."
+          summary: "Model servers are serving different versions of {{ $labels.model }}"
+          description: "A server has not loaded the version that the alias points to. Check its log and its access to the store."
       - alert: SheafModelOutOfLimits
         expr: max by (namespace, model) (sheaf_monitor_limits_broken) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The model {{ $labels.model }} is outside its limits"
-          description: "The dashboard has the figures by column. Mend the data, or train again."
+          summary: "The model {{ $labels.model }} violates its monitoring thresholds"
+          description: "The dashboard shows the monitoring metrics by column. Fix the input data or retrain the model."
       - alert: SheafModelUnwatched
         expr: time() - max by (namespace, model) (sheaf_monitor_timestamp_seconds) > 2 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The model {{ $labels.model }} has not been measured for two days"
-          description: "See whether rows still come, and whether what measures them still runs."
-      # A series may be born at 1, which increase() does not see.
+          summary: "The model {{ $labels.model }} has had no monitoring data for two days"
+          description: "Check that the model still receives rows, and that the job or server that monitors it is running."
+      # increase() misses a new series whose first sample is 1, so the second condition detects that case.
       - alert: SheafTriggerRefused
         expr: |
           increase(sheaf_trigger_firings_total{outcome="refused"}[30m]) > 0
           or (sheaf_trigger_firings_total{outcome="refused"} > 0 unless last_over_time(sheaf_trigger_firings_total{outcome="refused"}[1d] offset 30m))
         labels: {severity: warning}
         annotations:
-          summary: "The job of the trigger {{ $labels.trigger }} was refused"
-          description: "Look at the coordinator's log, and try the job with `sheaf plan`."
+          summary: "The job of the trigger {{ $labels.trigger }} was rejected"
+          description: "Check the coordinator's log, and validate the job with `sheaf plan`."
       - alert: SheafWebhookFails
         expr: |
           increase(sheaf_alerts_total{outcome="failed"}[30m]) > 0
           or (sheaf_alerts_total{outcome="failed"} > 0 unless last_over_time(sheaf_alerts_total{outcome="failed"}[1d] offset 30m))
         labels: {severity: warning}
         annotations:
-          summary: "An alert did not reach its webhook"
-          description: "Look at the coordinator's log and at the webhook's address."
+          summary: "An alert could not be delivered to its webhook"
+          description: "Check the coordinator's log and the webhook's URL."

@@ -1,5 +1,6 @@
 #!/bin/sh
-# Packs what a new host needs (the program, join.sh, the watcher, the units) and prints the archive's SHA-256:
+# Creates the archive for new worker hosts (the binary, join.sh, the spot watcher and the systemd units) and prints its
+# SHA-256:
 #
 #   deploy/vm/bundle.sh target/release/sheaf sheaf-host.tar.gz
 set -eu

@@ -1,6 +1,7 @@
 #cloud-config
-# Makes a new machine a worker. A template: Terraform or you fill in the names in braces (docs/operations/cloud.md).
-# Every user of a machine can read its user data, so the credential is fetched and does not stand here.
+# Sets up a new machine as a worker. This is a template: fill in the variables in braces, manually or with Terraform.
+# See docs/operations/cloud.md.
+# Every user of a machine can read its user data, so the credential is fetched at boot instead of stored here.
 runcmd:
   - |
     set -eu
@@ -12,7 +13,7 @@ runcmd:
     bundle() { ${fetch_bundle}; }
     credential() { ${fetch_credential}; }
 
-    # The network and the machine's role can come a little later than this script.
+    # Retry, because the network and the instance's role may become available after this script starts.
     fetch() {
       for pause in 1 2 4 8 16 32 0; do
         "$1" >"$folder/$1" && return

@@ -1,4 +1,4 @@
-# Bind the cloud's role for the buckets to this account.
+# Bind the cloud role that grants access to the buckets to this service account.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

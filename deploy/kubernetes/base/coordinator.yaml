@@ -1,4 +1,4 @@
-# Workers ask for this name, so the coordinator's certificate has it: --host sheaf-coordinator.
+# Workers connect to this name, so the coordinator's certificate must include it: --host sheaf-coordinator.
 apiVersion: v1
 kind: Service
 metadata:
@@ -13,7 +13,7 @@ metadata:
   name: sheaf-coordinator
 spec:
   serviceName: sheaf-coordinator
-  # A second one would be a second cluster.
+  # Do not increase this. A second replica would form a separate cluster.
   replicas: 1
   selector:
     matchLabels: {app.kubernetes.io/name: sheaf-coordinator}
@@ -23,7 +23,7 @@ spec:
     spec:
       serviceAccountName: sheaf
       automountServiceAccountToken: false
-      # Links would be variables named SHEAF_…, like the program's own.
+      # Service links would add SHEAF_* environment variables that could collide with Sheaf's own.
       enableServiceLinks: false
       terminationGracePeriodSeconds: 40
       securityContext:
@@ -53,7 +53,7 @@ spec:
           resources:
             requests: {cpu: "2", memory: 4Gi}
             limits: {memory: 4Gi}
-          # The admin port is on loopback, which the kubelet cannot reach.
+          # The admin port listens on loopback, which the kubelet cannot reach, so the probe runs inside the container.
           startupProbe:
             exec: {command: [curl, -fsS, --noproxy, "*", "http://127.0.0.1:9433/livez"]}
             timeoutSeconds: 6
@@ -73,7 +73,7 @@ spec:
             - {name: tls, mountPath: /etc/sheaf, readOnly: true}
             - {name: tmp, mountPath: /tmp}
       volumes:
-        # Mode 0440: the program refuses a key that everybody can read.
+        # Mode 0440, because Sheaf rejects a world-readable private key.
         - {name: tls, secret: {secretName: sheaf-coordinator, defaultMode: 288}}
         - {name: tmp, emptyDir: {}}
   volumeClaimTemplates:

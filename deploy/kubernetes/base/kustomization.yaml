@@ -1,4 +1,5 @@
-# One coordinator and its workers. An overlay adds the image and the places (../example); docs/operations/cloud.md makes the secrets.
+# One coordinator and its workers. An overlay such as ../example sets the image and the storage locations. See
+# docs/operations/cloud.md for how to create the secrets.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [access.yaml, coordinator.yaml, worker.yaml]

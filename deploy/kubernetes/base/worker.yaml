@@ -1,4 +1,5 @@
-# All pods share one certificate, since a join token serves one worker once. No `replicas`: the scaler or the overlay says how many.
+# All worker pods share one certificate, because a join token can be used only once. `replicas` is left unset, so that
+# the autoscaler or the overlay controls it.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -12,7 +13,7 @@ spec:
     spec:
       serviceAccountName: sheaf
       automountServiceAccountToken: false
-      # Links would be variables named SHEAF_…, like the program's own.
+      # Service links would add SHEAF_* environment variables that could collide with Sheaf's own.
       enableServiceLinks: false
       terminationGracePeriodSeconds: 40
       securityContext:
@@ -50,7 +51,7 @@ spec:
           resources:
             requests: {cpu: "4", memory: 8Gi, ephemeral-storage: 10Gi}
             limits: {memory: 10Gi}
-          # The admin port is on loopback, which the kubelet cannot reach.
+          # The admin port listens on loopback, which the kubelet cannot reach, so the probe runs inside the container.
           startupProbe:
             exec: {command: [curl, -fsS, --noproxy, "*", "http://127.0.0.1:9433/livez"]}
             timeoutSeconds: 6
@@ -70,7 +71,7 @@ spec:
             - {name: tls, mountPath: /etc/sheaf, readOnly: true}
             - {name: tmp, mountPath: /tmp}
       volumes:
-        # Mode 0440: the program refuses a key that everybody can read.
+        # Mode 0440, because Sheaf rejects a world-readable private key.
         - {name: tls, secret: {secretName: sheaf-worker, defaultMode: 288}}
         - {name: spill, emptyDir: {}}
         - {name: tmp, emptyDir: {}}

@@ -1,4 +1,4 @@
-# The Prometheus agent beside each coordinator and worker.
+# The configuration of the Prometheus agent that runs as a sidecar of each coordinator and worker.
 global:
   scrape_interval: 10s
   external_labels: {namespace: "${NAMESPACE}", pod: "${POD}"}
@@ -6,7 +6,7 @@ scrape_configs:
   - job_name: sheaf
     static_configs: [{targets: ["127.0.0.1:9433"]}]
 remote_write:
-  # A Prometheus with --web.enable-remote-write-receiver, or whatever else takes remote writes.
+  # A Prometheus server with --web.enable-remote-write-receiver, or any other remote write endpoint.
   - url: http://prometheus.monitoring.svc:9090/api/v1/write
-    # Or every instance would be called 127.0.0.1:9433.
+    # Without this relabeling, every pod would have the instance label 127.0.0.1:9433.
     write_relabel_configs: [{source_labels: [pod], target_label: instance}]

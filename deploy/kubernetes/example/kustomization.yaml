@@ -1,4 +1,5 @@
-# Copy this folder, and change what is yours: the image, the places, the model, and Prometheus here and in agent.yaml.
+# Copy this directory, and set your image, storage locations and model. Set the Prometheus address both here and in
+# agent.yaml.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: sheaf
@@ -13,7 +14,7 @@ configMapGenerator:
       - STORE=s3://example-lake/sheaf
       - DATA=s3://example-lake/data
       - MODEL=card-fraud@production
-      # SHEAF_STORES by its older name, the one that workers take too. It serves gs:// and az:// as well.
+      # The object store configuration (see docs/reference/stores.md). It also accepts gs:// and az:// prefixes.
       - >-
         SHEAF_STORES=[{"prefix": "s3://example-lake/sheaf", "credentials": "role", "region": "eu-west-1"},
         {"prefix": "s3://example-lake/data", "credentials": "role", "region": "eu-west-1"}]
@@ -23,7 +24,7 @@ patches:
   - target: {kind: ScaledObject}
     patch: |
       - {op: add, path: /spec/triggers/0/metadata/serverAddress, value: "http://prometheus.monitoring.svc:9090"}
-# The scaler asks about the namespace that it is in.
+# Make the autoscaler query the metrics of its own namespace.
 replacements:
   - source: {kind: ScaledObject, fieldPath: metadata.namespace}
     targets:

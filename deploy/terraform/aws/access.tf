@@ -1,4 +1,4 @@
-# What workers may reach, and who may reach them.
+# The workers' security group rules and IAM permissions.
 data "aws_partition" "this" {}
 
 data "aws_caller_identity" "this" {}
@@ -10,7 +10,7 @@ data "aws_security_group" "coordinator" {
 locals {
   arn    = "arn:${data.aws_partition.this.partition}"
   bucket = "${local.arn}:s3:::${var.bucket}"
-  # 7435 is where join.sh has workers serve the rows of queries.
+  # join.sh configures workers to serve shuffle data on port 7435.
   links = {
     join     = { from = aws_security_group.worker.id, to = var.coordinator_security_group_id, port = var.coordinator_port }
     answers  = { from = var.coordinator_security_group_id, to = aws_security_group.worker.id, port = 7435 }
@@ -62,7 +62,7 @@ data "aws_iam_policy_document" "machines" {
 }
 
 data "aws_iam_policy_document" "worker" {
-  # On the whole bucket: without it S3 answers 403 for an object that is not there.
+  # Allow listing the whole bucket. Otherwise S3 returns 403 instead of 404 for a missing object.
   statement {
     actions   = ["s3:ListBucket"]
     resources = [local.bucket]

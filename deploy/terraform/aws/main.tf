@@ -1,4 +1,4 @@
-# A group of spot machines that join a coordinator as workers (docs/operations/cloud.md).
+# An Auto Scaling group of spot instances that join a coordinator as workers. See docs/operations/cloud.md.
 terraform {
   required_version = ">= 1.5"
   required_providers {
@@ -96,6 +96,6 @@ resource "aws_autoscaling_group" "workers" {
     propagate_at_launch = true
   }
 
-  # A machine fetches its bundle at its first start only.
+  # An instance downloads the bundle only at its first boot, so its permissions and egress rule must exist by then.
   depends_on = [aws_iam_role_policy.worker, aws_vpc_security_group_egress_rule.https]
 }

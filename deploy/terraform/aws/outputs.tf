@@ -4,11 +4,11 @@ output "group_name" {
 }
 
 output "role_name" {
-  description = "The workers' role, for rights to more buckets or keys."
+  description = "The workers' IAM role. Use it to grant access to more buckets or keys."
   value       = aws_iam_role.worker.name
 }
 
 output "security_group_id" {
-  description = "The workers' security group, for rules such as the way to your monitoring."
+  description = "The workers' security group. Use it to add rules, such as access to your monitoring system."
   value       = aws_security_group.worker.id
 }

@@ -1,91 +1,91 @@
 variable "name" {
-  description = "Begins the names of what is made."
+  description = "Prefix for the names of the created resources."
   type        = string
   default     = "sheaf-worker"
 }
 
 variable "workers" {
-  description = "Number of machines."
+  description = "Number of worker instances."
   type        = number
   default     = 2
 }
 
 variable "instance_types" {
-  description = "Types of one processor family; with more of them, spot machines are easier to get."
+  description = "Instance types, all of the same CPU architecture. Listing more types improves spot availability."
   type        = list(string)
   default     = ["m6i.2xlarge", "m6a.2xlarge", "m7i.2xlarge", "m7a.2xlarge"]
 }
 
 variable "on_demand_workers" {
-  description = "So many of the machines are not spot machines."
+  description = "Number of instances that are on-demand instead of spot."
   type        = number
   default     = 0
 }
 
 variable "image_id" {
-  description = "An image with systemd, cloud-init, curl, the aws program, and a glibc as new as the program's."
+  description = "An AMI with systemd, cloud-init, curl, the AWS CLI, and a glibc at least as new as the one that Sheaf was built with."
   type        = string
 }
 
 variable "disk_gib" {
-  description = "Size of the disk, which also takes spilled shards."
+  description = "Size of the disk, which also holds spilled shards."
   type        = number
   default     = 100
 }
 
 variable "subnet_ids" {
-  description = "Subnets of the coordinator's VPC from which S3 and SSM are reached."
+  description = "Subnets in the coordinator's VPC that can reach S3 and SSM."
   type        = list(string)
 }
 
 variable "coordinator_host" {
-  description = "A name or address that the coordinator's certificate has."
+  description = "The coordinator's host name or address. It must be listed in the coordinator's certificate."
   type        = string
 }
 
 variable "coordinator_port" {
-  description = "Where the coordinator listens."
+  description = "The port on which the coordinator listens."
   type        = number
   default     = 7433
 }
 
 variable "coordinator_security_group_id" {
-  description = "The coordinator's security group; it gets rules for the workers."
+  description = "The coordinator's security group. The module adds rules for the workers to it."
   type        = string
 }
 
 variable "bucket" {
-  description = "Bucket of the store, the data and the bundle, in the provider's region."
+  description = "The bucket that holds the store, the data and the bundle. It must be in the provider's region."
   type        = string
 }
 
 variable "prefixes" {
-  description = "What workers may read and write in it: the store and the data."
+  description = "Prefixes in the bucket that workers may read and write. Include the store and the data."
   type        = list(string)
 
   validation {
     condition     = length(var.prefixes) > 0 && alltrue([for prefix in var.prefixes : can(regex("^[\\w.=-]+(/[\\w.=-]+)*$", prefix))])
-    error_message = "Name at least one prefix, without spaces and without a slash at either end."
+    error_message = "Specify at least one prefix, without spaces and without a leading or trailing slash."
   }
 }
 
 variable "bundle_key" {
-  description = "Where in the bucket the archive of deploy/vm/bundle.sh is."
+  description = "The object key of the archive that deploy/vm/bundle.sh created."
   type        = string
 }
 
 variable "bundle_sha256" {
-  description = "What bundle.sh printed. A new one replaces the machines, a few at a time."
+  description = "The checksum that bundle.sh printed. Changing it starts a rolling replacement of the instances."
   type        = string
 
   validation {
     condition     = can(regex("^[0-9a-f]{64}$", var.bundle_sha256))
-    error_message = "A SHA-256 has 64 hexadecimal digits."
+    error_message = "The checksum must have 64 hexadecimal digits."
   }
 }
 
 variable "credential_parameter" {
-  description = "SSM SecureString, under the default key, with ca.pem, worker.pem and worker.key. A join token would serve one machine only."
+  description = "An SSM SecureString parameter, encrypted with the default KMS key, that contains ca.pem, worker.pem and worker.key. Do not use a join token, which is valid for only one instance."
   type        = string
 
   validation {

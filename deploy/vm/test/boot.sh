@@ -1,13 +1,14 @@
 #!/bin/sh
-# First process of a host of tests/tests/new_host.rs: a bare /etc and /usr/local/bin. The host ends with standard input.
+# The init process of a simulated host in tests/tests/cloud_deployment.rs. It sets up a minimal /etc and /usr/local/bin. The
+# host shuts down when standard input closes.
 set -eu
-[ $$ -eq 1 ] || { echo "this runs in namespaces of its own only" >&2; exit 2; }
+[ $$ -eq 1 ] || { echo "this script must run as PID 1 in private namespaces" >&2; exit 2; }
 etc=$HOST_FOLDER/etc
 mkdir -p "$etc" "$HOST_FOLDER/bin"
 for needed in /etc/alternatives /etc/ld.so.cache; do
   [ ! -e $needed ] || cp -RP $needed "$etc"
 done
-# A user namespace has one user.
+# The user namespace maps only one user ID.
 printf 'root:x:0:0::/:/bin/sh\nsheaf:x:0:0::/:/bin/sh\n' >"$etc/passwd"
 printf 'root:x:0:\nsheaf:x:0:\n' >"$etc/group"
 printf '127.0.0.1 localhost\n192.0.2.1 sheaf-coordinator\n' >"$etc/hosts"

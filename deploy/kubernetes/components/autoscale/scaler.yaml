@@ -9,7 +9,7 @@ spec:
   advanced:
     horizontalPodAutoscalerConfig:
       behavior:
-        # A worker that goes takes its cache along: shrink late and slowly.
+        # Removing a worker discards its cache, so scale down late and slowly.
         scaleDown:
           stabilizationWindowSeconds: 600
           policies: [{type: Percent, value: 25, periodSeconds: 60}]
@@ -17,9 +17,9 @@ spec:
     - type: prometheus
       metricType: AverageValue
       metadata:
-        # The gauge falls to nothing at the end of every step; its recent peak is the size of the work.
+        # The gauge drops to zero at the end of every step, so use its recent peak.
         query: max(max_over_time(sheaf_work_waiting{namespace="sheaf"}[5m]))
-        # Shards and tasks for one worker: four for each of its threads.
+        # The target number of shards and tasks per worker, which is four per thread.
         threshold: "16"
-        # No numbers are an error, which keeps the workers, and not a zero, which would send them away.
+        # Treat missing metrics as an error, which keeps the current workers. Treating them as zero would scale down.
         ignoreNullValues: "false"

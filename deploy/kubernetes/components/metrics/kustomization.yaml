@@ -1,5 +1,5 @@
-# The admin port is on loopback, so a Prometheus agent in each pod reads it and sends the numbers on.
-# The overlay says where to, in the ConfigMap `sheaf-agent`.
+# The admin port listens on loopback, so a Prometheus agent in each pod scrapes it and forwards the metrics.
+# The overlay sets the remote write address in the ConfigMap `sheaf-agent`.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:

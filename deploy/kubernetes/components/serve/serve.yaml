@@ -1,4 +1,4 @@
-# An account of its own: a server needs no access to the training data.
+# Model servers have their own service account, because they need no access to the training data.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -12,7 +12,7 @@ spec:
   selector: {app.kubernetes.io/name: sheaf-serve}
   ports: [{name: https, port: 8080, targetPort: https}]
 ---
-# An address for each pod, by which Prometheus finds them.
+# A headless service, through which Prometheus discovers the individual pods.
 apiVersion: v1
 kind: Service
 metadata:
@@ -48,7 +48,7 @@ spec:
     spec:
       serviceAccountName: sheaf-serve
       automountServiceAccountToken: false
-      # Links would be variables named SHEAF_…, like the program's own.
+      # Service links would add SHEAF_* environment variables that could collide with Sheaf's own.
       enableServiceLinks: false
       terminationGracePeriodSeconds: 40
       securityContext:
@@ -88,7 +88,7 @@ spec:
             timeoutSeconds: 5
             periodSeconds: 5
           lifecycle:
-            # Requests keep coming until every node has heard that this pod goes.
+            # Delay the shutdown, because requests keep arriving until every node knows that the pod is terminating.
             preStop: {exec: {command: [sleep, "5"]}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
