@@ -1,4 +1,6 @@
-"""Sheaf from Python: the same jobs, models and bits as on the command line.
+"""The Python API of Sheaf, a distributed system for data processing and model training.
+
+The package runs the same jobs as the `sheaf` command and trains bit-for-bit identical models.
 
 >>> import sheaf
 >>> job = sheaf.Job("churn.yaml")
@@ -17,6 +19,7 @@ from ._others import Comparison, compare, import_model
 from ._program import (
     Broken,
     Cancelled,
+    CheckFailedError,
     Denied,
     InvalidJob,
     NotFound,
@@ -28,12 +31,13 @@ from ._questions import Profile, profile, sql
 
 try:
     __version__ = metadata.version("sheaf-ml")
-except metadata.PackageNotFoundError:  # In the repository.
+except metadata.PackageNotFoundError:  # The package is imported from a source checkout.
     __version__ = "0"
 
 __all__ = [
     "Broken",
     "Cancelled",
+    "CheckFailedError",
     "Cluster",
     "Comparison",
     "Denied",

@@ -25,7 +25,7 @@ def read_artifact(exported: bytes) -> dict[str, Any]:
 
 
 def linear_terms(artifact: dict[str, Any]) -> LinearTerms:
-    """Returns all terms of a linear or softmax model. The model's record lists only the largest of a wide one."""
+    """Returns all terms of a linear or softmax model. For a wide model, the registry lists only the largest."""
     names: list[str] = []
     shifts: list[float] = []
     scales: list[float] = []
@@ -35,9 +35,9 @@ def linear_terms(artifact: dict[str, Any]) -> LinearTerms:
         if kind == "numeric":
             own = [name]
         elif kind == "sparse":
-            own = [f"{name}[{slot}]" for slot in range(details["width"])]
+            own = [f"{name}[{index}]" for index in range(details["width"])]
         else:
-            own = [f"{name}={slot}" for slot in details["names"]]
+            own = [f"{name}={category}" for category in details["names"]]
         is_sparse |= kind == "sparse"
         names += own
         shifts += [details.get("shift", 0.0)] * len(own)

@@ -1,4 +1,4 @@
-"""Progress for people: a line that changes, in a terminal or a notebook; nothing in a log."""
+"""The progress bar for terminals and notebooks. It is not shown when standard error is redirected."""
 
 from __future__ import annotations
 
@@ -13,40 +13,40 @@ class _Sink(Protocol):
     def close(self) -> None: ...
 
 
-class Bar:
-    """Shows what the program tells."""
+class ProgressBar:
+    """Displays the progress events of the `sheaf` command on a single line."""
 
     def __init__(self, quiet: bool = False) -> None:
         self._sink: _Sink | None = None if quiet else _sink()
 
-    def __call__(self, told: dict[str, Any]) -> None:
+    def __call__(self, event: dict[str, Any]) -> None:
         if self._sink is None:
             return
-        if "note" in told:
-            self._sink.show(str(told["note"]))
-        elif told.get("state") == "running":
-            self._sink.show(line(told))
+        if "note" in event:
+            self._sink.show(str(event["note"]))
+        elif event.get("state") == "running":
+            self._sink.show(format_progress(event))
 
     def close(self) -> None:
-        """Takes the line away."""
+        """Clears the progress line."""
         if self._sink is not None:
             self._sink.close()
 
 
-def line(told: dict[str, Any]) -> str:
-    """What a phase does, in a line: `train ██████░░░░ 20/31 shards, step 12, loss 0.0123`."""
-    done, total = told.get("done", 0), told.get("total")
+def format_progress(event: dict[str, Any]) -> str:
+    """Formats a progress event, for example `train ██████░░░░ 20/31 shards, step 12, loss 0.0123`."""
+    done, total = event.get("done", 0), event.get("total")
     parts = []
     if total:
         filled = round(20 * min(done, total) / total)
-        parts.append(f"{'█' * filled}{'░' * (20 - filled)} {done:,}/{total:,} {told['unit']}")
+        parts.append(f"{'█' * filled}{'░' * (20 - filled)} {done:,}/{total:,} {event['unit']}")
     elif done:
-        parts.append(f"{done:,} {told['unit']}")
-    if "step" in told:
-        rounds = [f"{told[unit]:,} {unit}" for unit in ("trees", "epochs") if unit in told]
-        parts.extend(rounds or [f"step {told['step']:,}"])
-        parts.append(f"loss {told['loss']:.4g}")
-    return f"{told['phase']} {', '.join(parts) or '…'}"
+        parts.append(f"{done:,} {event['unit']}")
+    if "step" in event:
+        rounds = [f"{event[unit]:,} {unit}" for unit in ("trees", "epochs") if unit in event]
+        parts.extend(rounds or [f"step {event['step']:,}"])
+        parts.append(f"loss {event['loss']:.4g}")
+    return f"{event['phase']} {', '.join(parts) or '…'}"
 
 
 class _Terminal:

@@ -1,4 +1,4 @@
-"""Clusters: one of this session's own on this machine, or one that stands."""
+"""Cluster handles: the local cluster of this Python session, and connections to existing clusters."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from ._program import SheafError, program
 
 
 class Cluster:
-    """A cluster that stands, by the name of its context (`sheaf context list`) or its address."""
+    """An existing cluster, identified by a context name (see `sheaf context list`) or the coordinator's address."""
 
     def __init__(self, context: str | None = None, *, address: str | None = None) -> None:
         if (context is None) == (address is None):
-            raise ValueError("name a context or an address")
+            raise ValueError("pass exactly one of `context` and `address`")
         self._name = context or address or ""
         self._env = {"SHEAF_CONTEXT": context} if context else {"SHEAF_ADDR": address or ""}
 
@@ -29,15 +29,18 @@ class Cluster:
         return f"<sheaf cluster {self._name}>"
 
     is_local = False
-    """Whether it reads files of this machine."""
+    """Whether the cluster can read files on this machine."""
 
     def env(self, folders: Iterable[Path] = ()) -> Mapping[str, str]:
-        """What tells the program to talk to it. `folders`: what a job reads there."""
+        """Returns the environment variables that connect the `sheaf` command to this cluster.
+
+        `folders` are the local directories that the job reads. Only the local cluster uses them.
+        """
         return self._env
 
 
 class Session(Cluster):
-    """A cluster of worker processes on this machine. It starts when it is first used and ends with this process."""
+    """The local cluster of worker processes. It starts on first use and stops when the Python process exits."""
 
     is_local = True
 
@@ -64,7 +67,7 @@ class Session(Cluster):
         self.close()
 
     def scratch(self) -> Path:
-        """A folder for frames that jobs read."""
+        """Returns the temporary directory in which DataFrames are stored for jobs to read."""
         with self._lock:
             if self._scratch is None:
                 self._scratch = Path(tempfile.mkdtemp(prefix="sheaf-python-")).resolve()
@@ -72,18 +75,22 @@ class Session(Cluster):
             return self._scratch
 
     def make_folder(self) -> Path:
-        """Creates an empty folder for the files of one table.
+        """Creates an empty directory for the files of one table.
 
         The names of these files must not be random: without a key, they determine the row ids and thus a random split.
         """
         return Path(tempfile.mkdtemp(prefix="table-", dir=self.scratch()))
 
     def env(self, folders: Iterable[Path] = ()) -> Mapping[str, str]:
-        """Starts the workers if need be: they read the current folder, frames, and `folders`."""
+        """Starts the cluster if necessary, and returns the environment variables that connect to it.
+
+        The cluster can read the current directory, the temporary directory and `folders`. It is restarted if it has
+        exited or does not have access to one of these.
+        """
         with self._lock:
             wanted = {self.scratch(), Path.cwd(), *(folder.resolve() for folder in folders)}
-            is_read = all(any(folder.is_relative_to(known) for known in self._folders) for folder in wanted)
-            if self._process is not None and (self._process.poll() is not None or not is_read):
+            is_accessible = all(any(folder.is_relative_to(known) for known in self._folders) for folder in wanted)
+            if self._process is not None and (self._process.poll() is not None or not is_accessible):
                 self._stop()
             if self._process is None:
                 self._folders |= wanted
@@ -91,7 +98,7 @@ class Session(Cluster):
             return self._env
 
     def close(self) -> None:
-        """Ends the workers, and forgets the frames that jobs have read."""
+        """Stops the workers and deletes the temporary copies of DataFrames."""
         with self._lock:
             self._stop()
             if self._scratch is not None:
@@ -103,22 +110,23 @@ class Session(Cluster):
         options = [f"{name}={value}" for name, value in self._options if value is not None]
         command = [program(), "cluster", "start", "--no-context", "--until-eof", "-o", "json", "--store", self._store]
         command += [*options, *(f"--allow={folder}" for folder in folders)]
-        # Nothing of the user's other clusters is for this one.
-        others = ("SHEAF_ADDR", "SHEAF_CONTEXT", "SHEAF_SECRET", "SHEAF_TLS")
-        env = {name: value for name, value in os.environ.items() if not name.startswith(others)}
+        # Do not pass on the addresses and credentials of the user's other clusters.
+        excluded = ("SHEAF_ADDR", "SHEAF_CONTEXT", "SHEAF_SECRET", "SHEAF_TLS")
+        env = {name: value for name, value in os.environ.items() if not name.startswith(excluded)}
         process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=env, start_new_session=True
         )
         assert process.stdout is not None
-        told = b""
-        while not told.rstrip().endswith(b"}"):
+        output = b""
+        while not output.rstrip().endswith(b"}"):
             line = process.stdout.readline()
             if not line:
-                raise SheafError(f"the workers did not start: sheaf cluster start ended with {process.wait()}")
-            told += line
-        said = json.loads(told)
+                code = process.wait()
+                raise SheafError(f"failed to start the local cluster: `sheaf cluster start` exited with code {code}")
+            output += line
+        started = json.loads(output)
         self._process = process
-        self._env = {"SHEAF_ADDR": said["address"], "SHEAF_SECRET": said["secret"], "SHEAF_SECRET_FILE": ""}
+        self._env = {"SHEAF_ADDR": started["address"], "SHEAF_SECRET": started["secret"], "SHEAF_SECRET_FILE": ""}
         self._env |= {"SHEAF_TLS_CA": "", "SHEAF_TLS_CERT": "", "SHEAF_TLS_KEY": ""}
 
     def _stop(self) -> None:
@@ -136,20 +144,20 @@ class Session(Cluster):
 
 
 def store() -> str:
-    """Where models and results are kept: `SHEAF_STORE`, or `.sheaf` in the current folder."""
-    named = os.environ.get("SHEAF_STORE") or ".sheaf"
-    return named if "://" in named else os.path.abspath(named)
+    """Returns the location of the store for models and results: `SHEAF_STORE`, or `.sheaf` by default."""
+    location = os.environ.get("SHEAF_STORE") or ".sheaf"
+    return location if "://" in location else os.path.abspath(location)
 
 
-_own: Session | None = None
+_local_session: Session | None = None
 
 
 def session() -> Session:
-    """This session's own cluster."""
-    global _own
-    if _own is None:
-        _own = Session()
-    return _own
+    """Returns the local cluster of this Python session."""
+    global _local_session
+    if _local_session is None:
+        _local_session = Session()
+    return _local_session
 
 
 def cluster(
@@ -160,18 +168,31 @@ def cluster(
     memory: str | None = None,
     threads: int | None = None,
 ) -> Cluster:
-    """A cluster to run jobs on.
+    """Connects to an existing cluster, or resizes the local cluster.
 
-    With a context or an address it is one that stands: `job.run(on=sheaf.cluster("prod"))`. Else it is this session's
-    own, which is restarted with `workers` processes, each with the given `memory` (`"4GiB"`) and `threads`. By default,
-    the workers divide the machine's cores and 70% of its memory (or of the cgroup limit) among them.
+    With `context` or `address`, this returns a handle for an existing cluster, as in
+    `job.run(on=sheaf.cluster("prod"))`. Otherwise it replaces the local cluster of this Python session. By default, the
+    local workers share the machine's cores and 70% of its memory (or of the cgroup limit).
+
+    Parameters
+    ----------
+    context : str, optional
+        The name of a saved connection, as listed by `sheaf context list`.
+    address : str, optional
+        The address of a coordinator.
+    workers : int, optional
+        The number of local worker processes.
+    memory : str, optional
+        The memory limit of each local worker, such as `"4GiB"`.
+    threads : int, optional
+        The number of threads of each local worker.
     """
     if context is not None or address is not None:
         if any(option is not None for option in (workers, memory, threads)):
-            raise ValueError("workers, memory and threads are for a cluster on this machine")
+            raise ValueError("`workers`, `memory` and `threads` cannot be combined with `context` or `address`")
         return Cluster(context, address=address)
-    global _own
-    if _own is not None:
-        _own.close()
-    _own = Session(workers, memory, threads)
-    return _own
+    global _local_session
+    if _local_session is not None:
+        _local_session.close()
+    _local_session = Session(workers, memory, threads)
+    return _local_session

@@ -36,7 +36,7 @@ _DEFAULT_CLUSTERS = 8
 
 
 class InvalidFit(InvalidJob, ValueError):
-    """The program rejected the parameters or the data of an estimator. scikit-learn expects a `ValueError`."""
+    """Sheaf rejected the parameters or the data of an estimator. scikit-learn expects a `ValueError`."""
 
 
 @dataclass(frozen=True)
@@ -49,7 +49,7 @@ class _Samples:
 
 
 class Estimator(Parameterized):
-    """A learner with `fit` and `predict`. Parameters that are `None` take the program's default.
+    """A learner with `fit` and `predict`. Parameters that are `None` take Sheaf's default.
 
     `features` are feature steps as in a job file, such as `[{"one_hot": "*"}]`. All fits share the session's cluster.
     """
@@ -58,7 +58,7 @@ class Estimator(Parameterized):
     """The name of the learner in job files."""
 
     says_task: ClassVar[bool]
-    """Whether the learner has a `task` parameter."""
+    """The former name of `has_task_parameter`. The generated classes set it."""
 
     kind: ClassVar[str | None] = None
 
@@ -67,6 +67,11 @@ class Estimator(Parameterized):
 
     model_: Model
     run_: Run
+
+    @property
+    def has_task_parameter(self) -> bool:
+        """Whether the learner has a `task` parameter, which `fit` sets from the estimator type and from `y`."""
+        return self.says_task
 
     def __sklearn_is_fitted__(self) -> bool:
         return "model_" in vars(self)
@@ -162,7 +167,7 @@ class Estimator(Parameterized):
                     weight: None if train.weights is None else weights,
                     segment: None if valid is None else np.full(rows, name),
                 }
-                # Dense and sparse rows are cut alike, so that they get the same row ids.
+                # Dense and sparse rows are split into the same blocks, so that they get the same row ids.
                 step = layout.block_rows(samples.matrix)
                 for block in _with_columns(layout.blocks(samples.matrix, type(self).__name__), _without_none(roles)):
                     yield from (block.slice(start, step) for start in range(0, block.num_rows, step))
@@ -183,7 +188,7 @@ class Estimator(Parameterized):
             job._caller = f"{type(self).__name__}(...)"
             run = job.run(quiet=True)
             if run._result is None:
-                # Ctrl-C has detached from the job, but the caller of `fit` has no way to attach again.
+                # Ctrl-C has detached from the job, but the caller of `fit` has no way to reattach.
                 run.cancel()
                 raise KeyboardInterrupt
             return run
@@ -216,13 +221,13 @@ class Estimator(Parameterized):
 
     @property
     def coef_(self) -> Array:
-        """The coefficients of a linear model: `(n_features,)`, or `(n_classes, n_features)` from three classes on."""
+        """The coefficients of a linear model: `(n_features,)`, or `(n_classes, n_features)` for 3 or more classes."""
         coefficients = self._linear_terms("coef_")[1]
         return np.asarray(coefficients[0] if len(coefficients) == 1 else coefficients)
 
     @property
     def coef_names_(self) -> Array:
-        """The term of each coefficient: the columns of `X`, or what the feature steps made of them."""
+        """The feature name of each coefficient: the columns of `X`, or the outputs of the feature steps."""
         return np.asarray(self._linear_terms("coef_names_")[0], dtype=object)
 
     @property
@@ -249,18 +254,21 @@ class Estimator(Parameterized):
 
 
 class Classifier(Estimator):
-    """A learner that predicts classes."""
+    """The base class of classifiers."""
 
     kind = "classifier"
     classes_: Array
 
     def fit(self, X: Any, y: Any, sample_weight: Any = None, eval_set: Any = None) -> Any:
-        """Fits the classes `y`. `eval_set=[(X_valid, y_valid)]` is used for early stopping and validation metrics."""
+        """Fits the model to `X` and the labels `y`.
+
+        `eval_set=[(X_valid, y_valid)]` is used for early stopping and validation metrics.
+        """
         params = self._resolve_params()
         train, valid = self._read_samples(X, y, sample_weight), self._read_eval_set(eval_set)
         classes = _find_classes(train)
         labels = _portable_labels(classes)
-        if self.says_task:
+        if self.has_task_parameter:
             params["task"] = "binary" if len(classes) == 2 else "multiclass"
         if isinstance(params.get("class_weight"), Mapping):
             params["class_weight"] = _weights_by_label(params["class_weight"], classes, labels)
@@ -294,10 +302,10 @@ class Classifier(Estimator):
             return np.asarray(np.log(self.predict_proba(X)))
 
     def decision_function(self, X: Any) -> Array:
-        """Returns the raw scores: `(n_samples,)` for two classes, where positive favours `classes_[1]`.
+        """Returns the raw scores: `(n_samples,)` for two classes, where positive favors `classes_[1]`.
 
         For more classes the shape is `(n_samples, n_classes)`. The scores are logits, except for single trees and
-        forests, which average probabilities and return those, less 0.5 for two classes.
+        forests, which average probabilities and return those, minus 0.5 for two classes.
         """
         if self.algorithm in _FORESTS:
             probabilities = self.predict_proba(X)
@@ -317,13 +325,16 @@ class Classifier(Estimator):
 
 
 class Regressor(Estimator):
-    """A learner that predicts numbers."""
+    """The base class of regressors."""
 
     kind = "regressor"
 
     def fit(self, X: Any, y: Any, sample_weight: Any = None, eval_set: Any = None) -> Any:
-        """Fits the numbers `y`. `eval_set=[(X_valid, y_valid)]` is used for early stopping and validation metrics."""
-        params = self._resolve_params() | ({"task": "regression"} if self.says_task else {})
+        """Fits the model to `X` and the targets `y`.
+
+        `eval_set=[(X_valid, y_valid)]` is used for early stopping and validation metrics.
+        """
+        params = self._resolve_params() | ({"task": "regression"} if self.has_task_parameter else {})
         train, valid = self._read_samples(X, y, sample_weight), self._read_eval_set(eval_set)
 
         def as_floats(samples: _Samples) -> _Samples:
@@ -341,13 +352,13 @@ class Regressor(Estimator):
         predicted = self.predict(X)
         truth = read_target(y, len(predicted), "score").astype(np.float64)
         mean = np.average(truth, weights=sample_weight)
-        rest = np.average((truth - predicted) ** 2, weights=sample_weight)
-        whole = np.average((truth - mean) ** 2, weights=sample_weight)
-        return float(1 - rest / whole) if whole > 0 else float(rest == 0)
+        residual = np.average((truth - predicted) ** 2, weights=sample_weight)
+        variance = np.average((truth - mean) ** 2, weights=sample_weight)
+        return float(1 - residual / variance) if variance > 0 else float(residual == 0)
 
 
 class Clusterer(ClusterMixin, Estimator):
-    """A learner that finds clusters."""
+    """The base class of clustering estimators."""
 
     kind = "clusterer"
 
@@ -366,7 +377,7 @@ class Clusterer(ClusterMixin, Estimator):
 
     @property
     def cluster_centers_(self) -> Array:
-        """The centres, `(n_clusters, n_features)`. If steps changed the columns, these are sorted by name."""
+        """The cluster centers, `(n_clusters, n_features)`. Columns changed by feature steps are sorted by name."""
         self._check_fitted()
         if self._layout.is_sparse:
             return np.asarray(self.model_._artifact["model"]["clusters"]["centres"])
@@ -384,7 +395,7 @@ class Clusterer(ClusterMixin, Estimator):
 
 
 class OutlierDetector(Estimator):
-    """A learner that finds anomalies."""
+    """The base class of outlier (anomaly) detectors."""
 
     kind = "outlier_detector"
 
@@ -448,7 +459,7 @@ def _with_columns(blocks: Iterator[pa.Table], columns: Mapping[str, Array]) -> I
 
 
 def _write_blocks(blocks: Iterator[pa.Table], folder: Path) -> None:
-    """Writes a file for each block. One writer would hold about 1 KB for each column of each block until its end."""
+    """Writes one Parquet file per block. A single writer would buffer about 1 KB per column and block until closed."""
     schema = None
     for number, block in enumerate(blocks):
         schema = block.schema if schema is None else schema
@@ -463,7 +474,7 @@ def _find_classes(train: _Samples) -> Array:
     assert train.target is not None
     classes: Array = np.unique(train.target)
     if any(isinstance(label, float) and not label.is_integer() for label in classes.tolist()):
-        raise ValueError("Unknown label type: continuous. y holds fractions, which are not classes; use a regressor")
+        raise ValueError("Unknown label type: continuous. y has non-integer values; use a regressor instead")
     weighted = classes if train.weights is None else np.unique(train.target[train.weights > 0])
     if len(weighted) < 2:
         raise ValueError(f"y needs at least two classes with a positive weight, but has one class: {weighted.tolist()}")
@@ -473,8 +484,8 @@ def _find_classes(train: _Samples) -> Array:
 def _portable_labels(classes: Array) -> Array:
     """Returns the labels that the model is trained on, in the order of `classes`.
 
-    They are the classes themselves where a job can hold them, so that a published model predicts the same labels as
-    the estimator. Other classes, such as dates, are numbered.
+    Strings, booleans and integers are used unchanged, so that a published model predicts the same labels as the
+    estimator. Other classes, such as dates, are replaced by their index.
     """
     values = classes.tolist()
     if all(isinstance(value, str) for value in values):

@@ -1,4 +1,4 @@
-"""Frames of pandas, polars and others as Arrow tables, and back in the manner of the one that came."""
+"""Conversion of pandas, polars and other DataFrames to Arrow tables, and of results back to the input's type."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 
-def to_table(frame: Any, what: str = "the frame", *, index: bool | Callable[[str], bool] = True) -> pa.Table:
+def to_table(frame: Any, description: str = "the frame", *, index: bool | Callable[[str], bool] = True) -> pa.Table:
     """Converts any frame to an Arrow table.
 
     Accepts pandas, polars, Arrow, any object with an Arrow C stream, a mapping of columns, a list of row mappings, and
@@ -21,7 +21,7 @@ def to_table(frame: Any, what: str = "the frame", *, index: bool | Callable[[str
     elif isinstance(frame, pa.RecordBatch):
         table = pa.Table.from_batches([frame])
     elif is_pandas(frame):
-        table = _from_pandas(frame, what, index)
+        table = _from_pandas(frame, description, index)
     elif hasattr(frame, "__arrow_c_stream__"):
         table = pa.table(frame)
     elif isinstance(frame, Mapping):
@@ -30,8 +30,8 @@ def to_table(frame: Any, what: str = "the frame", *, index: bool | Callable[[str
         names = dict.fromkeys(name for row in frame for name in row)
         table = pa.table({name: [row.get(name) for row in frame] for name in names})
     else:
-        table = _of_array(frame, what)
-    _told_apart(table.column_names, what)
+        table = _from_array(frame, description)
+    _check_unique_names(table.column_names, description)
     # polars stores its categories as string views, which pyarrow cannot decode.
     for at, field in enumerate(table.schema):
         if pa.types.is_dictionary(field.type) and pa.types.is_string_view(field.type.value_type):
@@ -40,16 +40,16 @@ def to_table(frame: Any, what: str = "the frame", *, index: bool | Callable[[str
     return table
 
 
-def _from_pandas(frame: Any, what: str, index: bool | Callable[[str], bool]) -> pa.Table:
-    frame = _text_names(frame.to_frame() if frame.ndim == 1 else frame)
-    _told_apart(list(frame.columns), what)
+def _from_pandas(frame: Any, description: str, index: bool | Callable[[str], bool]) -> pa.Table:
+    frame = _with_string_names(frame.to_frame() if frame.ndim == 1 else frame)
+    _check_unique_names(list(frame.columns), description)
     levels = [
         level
         for level, name in enumerate(frame.index.names)
         if name is not None and str(name) not in frame.columns and (index(str(name)) if callable(index) else index)
     ]
     if levels:
-        frame = _text_names(frame.reset_index(level=levels))
+        frame = _with_string_names(frame.reset_index(level=levels))
     # Arrow stores periods as their ordinals and intervals as structs, which only pandas can interpret.
     converted = {name: _portable(frame[name]) for name, dtype in frame.dtypes.items() if _is_pandas_only(dtype)}
     if converted:
@@ -87,18 +87,18 @@ def is_text(kind: pa.DataType) -> bool:
     return bool(pa.types.is_string(kind) or pa.types.is_large_string(kind) or pa.types.is_string_view(kind))
 
 
-def _told_apart(names: list[str], what: str) -> None:
+def _check_unique_names(names: list[str], description: str) -> None:
     if len(set(names)) < len(names):
-        twice = sorted({name for name in names if names.count(name) > 1})
-        raise ValueError(f"{what} has several columns called {', '.join(map(repr, twice))}: rename them")
+        duplicates = sorted({name for name in names if names.count(name) > 1})
+        raise ValueError(f"{description} has duplicate column names: {', '.join(map(repr, duplicates))}; rename them")
 
 
-def like(frame: Any, table: pa.Table) -> Any:
-    """A table as what `frame` is; rows of a pandas frame keep their index."""
+def convert_like(frame: Any, table: pa.Table) -> Any:
+    """Converts `table` to the DataFrame type of `frame`. A pandas result gets the index of `frame`."""
     if is_pandas(frame):
-        answer = table.to_pandas()
-        answer.index = frame.index
-        return answer
+        result = table.to_pandas()
+        result.index = frame.index
+        return result
     if type(frame).__module__.partition(".")[0] == "polars":
         import polars
 
@@ -135,7 +135,7 @@ def has_duplicates(columns: pa.Table) -> bool:
 
 
 def _encode_values(table: pa.Table) -> pa.Table:
-    """Numbers the distinct values of each column, including null, which a join would not match."""
+    """Replaces the values of each column by integer codes. Null gets a code too, since a join would not match it."""
     codes = {}
     for at, column in enumerate(table.columns):
         values = column.cast(column.type.value_type) if pa.types.is_dictionary(column.type) else column
@@ -144,7 +144,7 @@ def _encode_values(table: pa.Table) -> pa.Table:
 
 
 def stream(table: pa.Table) -> Callable[[IO[bytes]], None]:
-    """Writes a table as an Arrow stream."""
+    """Returns a function that writes the table as an Arrow IPC stream."""
 
     def write(sink: IO[bytes]) -> None:
         with pa.ipc.new_stream(sink, table.schema) as writer:
@@ -159,13 +159,13 @@ def read_stream(source: IO[bytes]) -> pa.Table:
         return reader.read_all()
 
 
-def is_place(table: object) -> bool:
-    """Whether a table is given by where it lies, and not as a frame."""
+def is_location(table: object) -> bool:
+    """Returns whether a table is given as a path or URL rather than as a DataFrame."""
     return isinstance(table, str) or hasattr(table, "__fspath__")
 
 
 def is_frame(value: object) -> bool:
-    """Whether a value is a frame of pandas, polars or Arrow, and not a list or mapping that might be one."""
+    """Returns whether a value is a pandas, polars or Arrow frame. Lists and mappings do not count."""
     return is_pandas(value) or isinstance(value, pa.RecordBatch) or hasattr(value, "__arrow_c_stream__")
 
 
@@ -174,13 +174,13 @@ def is_pandas(frame: Any) -> bool:
     return any(base.__module__.partition(".")[0] == "pandas" for base in type(frame).__mro__) and hasattr(frame, "iloc")
 
 
-def _text_names(frame: Any) -> Any:
+def _with_string_names(frame: Any) -> Any:
     if all(isinstance(name, str) for name in frame.columns):
         return frame
     return frame.set_axis([str(name) for name in frame.columns], axis=1)
 
 
-def _of_array(array: Any, what: str) -> pa.Table:
+def _from_array(array: Any, description: str) -> pa.Table:
     shape = getattr(array, "shape", None)
     if shape is None:
         import numpy
@@ -188,7 +188,9 @@ def _of_array(array: Any, what: str) -> pa.Table:
         array = numpy.asarray(array)
         shape = array.shape
     if len(shape) != 2:
-        raise TypeError(f"{what} must be a pandas, polars or Arrow frame or a 2-D array, but it has the shape {shape}")
+        raise TypeError(
+            f"{description} must be a pandas, polars or Arrow frame or a 2-D array, but it has the shape {shape}"
+        )
     if hasattr(array, "toarray"):
         array = array.toarray()
     return pa.table({f"x{at}": pa.array(array[:, at]) for at in range(shape[1])})

@@ -1,4 +1,4 @@
-"""Imports a model of XGBoost, LightGBM or scikit-learn into the registry, after checking its predictions."""
+"""Imports XGBoost, LightGBM and scikit-learn models into the registry, after verifying their predictions."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from ._cluster import store
-from ._frames import is_frame, is_place, read_stream, stream, to_table
+from ._frames import is_frame, is_location, read_stream, stream, to_table
 from ._model import Model
 from ._program import InvalidJob, call, call_json
 
@@ -34,17 +34,31 @@ def import_model(
     missing: float | None = None,
     rows: Any = None,
 ) -> Model:
-    """Imports a model of XGBoost, LightGBM or scikit-learn into the registry, from the object or from its file.
+    """Imports an XGBoost, LightGBM or scikit-learn model into the registry, and returns the new version.
 
-    An object is checked first: it and its import score the same probe rows. If the predictions differ, `InvalidJob` is
-    raised and nothing is registered. A file cannot be checked in this way.
+    A model object is verified first: the original and the imported model score the same generated test rows (probe
+    rows). If their predictions differ, `InvalidJob` is raised and nothing is registered. A model file cannot be
+    verified in this way.
 
-    `target` is the column that the model predicts, and `classes` are its classes in the order of their numbers.
-    `columns` names its inputs in training order. `categories` lists the categories of columns that it knows by their
-    codes. `missing` is the number that an XGBoost booster was trained to treat as missing.
-
-    `rows` are some of the training rows, with their pandas dtypes. They supply the column names and categories that the
-    object does not keep, and are added to the probe rows.
+    Parameters
+    ----------
+    model : object or path
+        The fitted model, or the file that it was saved to.
+    name : str, optional
+        The name of the model in the registry.
+    target : str, optional
+        The column that the model predicts.
+    classes : iterable
+        The class labels, in the order of their indices.
+    columns : iterable of str
+        The names of the input columns, in training order.
+    categories : mapping, optional
+        For each column that the model was trained on as integer codes, the categories in code order.
+    missing : float, optional
+        The value that an XGBoost booster was trained to treat as missing.
+    rows : DataFrame or array, optional
+        A sample of the training rows, with their pandas dtypes. It supplies the column names and categories that the
+        object does not store, and is added to the probe rows.
     """
     metadata: dict[str, Any] = {
         "columns": list(columns),
@@ -54,7 +68,7 @@ def import_model(
     with tempfile.TemporaryDirectory(prefix="sheaf-import-") as temporary:
         folder = Path(temporary)
         options = [f"--target={target}"] if target is not None else []
-        if is_place(model):
+        if is_location(model):
             if rows is not None:
                 raise TypeError("`rows` needs the model object; for a file, pass `columns` and `categories`")
             command = _build_command(Path(model), metadata, missing, options, folder)
@@ -67,11 +81,11 @@ def import_model(
             metadata["classes"] = metadata["classes"] or source.classes
             command = _build_command(source.file, metadata, source.missing, options, folder)
             _check_in_scratch_store(source, command, set(metadata["categories"]), sample, folder / "store")
-        place = store()
-        report = call_json([*command, *([f"--name={name}"] if name is not None else []), "--store", place])
+        store_location = store()
+        report = call_json([*command, *([f"--name={name}"] if name is not None else []), "--store", store_location])
     for note in report.get("notes", []):
         print(f"note: {note}", file=sys.stderr)
-    return Model(f"{report['name']}@{report['version']}", place)
+    return Model(f"{report['name']}@{report['version']}", store_location)
 
 
 def _build_command(
@@ -120,6 +134,6 @@ def _check_in_scratch_store(
     def score(rows: pa.Table) -> pa.Table:
         # The program would warn about the unseen categories in the probe rows.
         predict = ["predict", "probe@latest", "--input", "-", "--to", "-", *location]
-        return call(predict, write=stream(rows), read=read_stream, remarks=lambda _: False)
+        return call(predict, write=stream(rows), read=read_stream, is_notice=lambda _: False)
 
     verify_import(source, read_columns(report, given, source.hints), report["classes"], score, sample)

@@ -18,7 +18,7 @@ from ._program import InvalidJob
 _MIN_ROWS = 256
 # Wide models get fewer values for each numeric column, so that the rows have about this many cells.
 _MAX_CELLS = 4_000_000
-# The share of a column's cells that are missing, or unseen, in the rows that test these.
+# The fraction of a column's cells that are missing, or unseen, in the rows that test these.
 _REPLACED_SHARE = 0.25
 _ARROW_TYPES = {"utf8": pa.string(), "bool": pa.bool_(), "int64": pa.int64(), "uint64": pa.uint64()}
 
@@ -57,16 +57,16 @@ class ProbeColumn:
 class OriginalModel(Protocol):
     """The object that is imported."""
 
-    # The relative difference that rounding explains.
+    # The largest relative difference that is attributed to rounding.
     tolerance: float
     # Whether its file keeps the thresholds exactly, so that values next to them can be compared.
     has_exact_thresholds: bool
 
     def predict(self, columns: list[ProbeColumn], rows: ProbeRows) -> Any:
-        """Returns a number or a probability for each class, for each row."""
+        """Returns the prediction, or the probability of each class, for each row."""
 
     def predict_class(self, columns: list[ProbeColumn], rows: ProbeRows) -> Any:
-        """Returns the number of each row's class, or None if the object does not predict classes."""
+        """Returns the index of each row's class, or None if the object does not predict classes."""
 
 
 def plain_value(value: Any) -> Any:
@@ -75,7 +75,7 @@ def plain_value(value: Any) -> Any:
 
 
 def value_text(value: Any) -> str:
-    """Returns a class or category as the program writes it."""
+    """Returns a class or category formatted as the `sheaf` command prints it."""
     plain = plain_value(value)
     if isinstance(plain, bool):
         return str(plain).lower()
@@ -240,6 +240,6 @@ def _select_accepted(
 
     if not replacements or is_accepted(replacements):
         return replacements
-    # Columns that are scaled or encoded alike are accepted alike, so a sample is enough for a wide model.
+    # Columns with the same preprocessing behave the same, so testing a sample of them is enough for a wide model.
     step = len(replacements) // _MIN_ROWS + 1
     return {at: value for at, value in list(replacements.items())[::step] if is_accepted({at: value})}

@@ -1,4 +1,4 @@
-"""Model objects of XGBoost, LightGBM and scikit-learn: how each is written to a file, and how it scores probe rows."""
+"""Adapters for XGBoost, LightGBM and scikit-learn models, which save a model to a file and score probe rows with it."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ class XGBoostSource(ModelSource):
 
 
 class SklearnSource(ModelSource):
-    # The part of the model because of which it is converted by skl2onnx.
+    # The step that Sheaf cannot import directly, in which case the model is converted with skl2onnx.
     _unsupported_step: str | None = None
 
     def __init__(self, model: Any, folder: Path) -> None:
@@ -153,7 +153,7 @@ class SklearnSource(ModelSource):
         check_is_fitted(estimator)
         first = next((step for step in transformers if hasattr(step, "n_features_in_")), estimator)
         if not hasattr(first, "n_features_in_"):
-            raise InvalidJob(f"{type(first).__name__} does not say how many columns it takes, so it cannot be imported")
+            raise InvalidJob(f"{type(first).__name__} cannot be imported because it has no `n_features_in_` attribute")
         names = [str(name) for name in getattr(first, "feature_names_in_", [])] or None
         super().__init__(model, folder / "model.json", first.n_features_in_, names)
         self.default_columns = names or (["X"] if self.width == 1 else [f"x{at}" for at in range(self.width)])
@@ -175,7 +175,7 @@ class SklearnSource(ModelSource):
         first_line = cause.strip().partition("\n")[0][:300]
         return InvalidJob(
             f"{self._unsupported_step} cannot be imported\n"
-            "  hint: trees, forests, boosting and linear models can be imported, behind scalers, imputers, encoders "
+            "  hint: trees, forests, boosting and linear models can be imported, after scalers, imputers, encoders "
             "and column selectors; apply other steps in SQL, and import the rest\n"
             f"  note: converting the model to ONNX did not help: {first_line}"
         )
@@ -206,16 +206,16 @@ def open_source(model: Any, folder: Path, missing: float | None) -> ModelSource:
     if "xgboost" in libraries:
         return XGBoostSource(model, folder, missing)
     if missing is not None:
-        raise TypeError(f"`missing` applies only to models of XGBoost, not to {type(model).__name__}")
+        raise TypeError(f"`missing` applies only to XGBoost models, not to {type(model).__name__}")
     if "lightgbm" in libraries:
         return LightGBMSource(model, folder)
     if hasattr(model, "get_params"):
         return SklearnSource(model, folder)
-    raise TypeError(f"{type(model).__name__} is no model of XGBoost, LightGBM or scikit-learn, and no file")
+    raise TypeError(f"expected an XGBoost, LightGBM or scikit-learn model or a file path, got {type(model).__name__}")
 
 
 def _predicts_margins(estimator: Any) -> bool:
-    """Returns whether an estimator of XGBoost gives raw scores instead of probabilities."""
+    """Returns whether an XGBoost estimator returns raw scores instead of probabilities."""
     return bool(getattr(estimator, "objective", None) == "binary:logitraw")
 
 

@@ -22,10 +22,10 @@ Array: TypeAlias = np.ndarray[Any, Any]
 SPARSE_COLUMN = "x"
 """The column that holds the rows of a sparse matrix as `index:value` pairs."""
 
-_NARROW = 64
+_MAX_DENSE_WIDTH = 64
 """A sparse matrix of up to this many columns is passed as ordinary columns, which keep 64-bit precision."""
 
-_WIDEST = 20_000
+_MAX_COLUMNS = 20_000
 """The largest number of columns that a table may have."""
 
 _BLOCK_CELLS = 1 << 22
@@ -128,11 +128,11 @@ class FeatureLayout:
         requires_finite = not (takes_missing or has_steps)
         if matrix.is_sparse:
             names = [f"x{at}" for at in range(matrix.shape[1])]
-            is_sparse = not (has_constraints or has_steps) and len(names) > _NARROW
-            if not is_sparse and len(names) > _WIDEST:
+            is_sparse = not (has_constraints or has_steps) and len(names) > _MAX_DENSE_WIDTH
+            if not is_sparse and len(names) > _MAX_COLUMNS:
                 raise ValueError(
                     f"X has {len(names)} sparse columns, but `features`, `monotone` and `interactions` allow at most "
-                    f"{_WIDEST}; remove these parameters, or reduce the columns first, for example with TruncatedSVD"
+                    f"{_MAX_COLUMNS}; remove these parameters, or reduce the columns, for example with TruncatedSVD"
                 )
             floats = frozenset(() if has_steps or matrix.data.dtype.kind == "f" else names)
             return cls(names, False, {}, floats, is_sparse, requires_finite)
@@ -141,7 +141,7 @@ class FeatureLayout:
             for name, kind in category_columns(matrix.data).items()
         }
         kinds = {field.name: _value_type(field.type) for field in matrix.data.schema if field.name not in categories}
-        floats = frozenset(name for name, kind in kinds.items() if _is_whole(kind) and not has_steps)
+        floats = frozenset(name for name, kind in kinds.items() if _is_integer_or_bool(kind) and not has_steps)
         return cls(matrix.data.column_names, matrix.has_names, categories, floats, False, requires_finite)
 
     def block_rows(self, matrix: FeatureMatrix) -> int:
@@ -190,7 +190,7 @@ class FeatureLayout:
             if name in self.categories:
                 columns.append(_as_category(column, self.categories[name], name))
                 continue
-            if name in self.floats and (_is_whole(column.type) or pa.types.is_floating(column.type)):
+            if name in self.floats and (_is_integer_or_bool(column.type) or pa.types.is_floating(column.type)):
                 column = column.cast(pa.float64(), safe=False)
             if self.requires_finite and not _is_finite(column):
                 raise _not_finite(f"column {name!r} of X", owner)
@@ -203,7 +203,7 @@ def _value_type(kind: pa.DataType) -> pa.DataType:
     return pa.float32() if pa.types.is_float16(kind) else kind
 
 
-def _is_whole(kind: pa.DataType) -> bool:
+def _is_integer_or_bool(kind: pa.DataType) -> bool:
     return bool(pa.types.is_integer(kind) or pa.types.is_boolean(kind))
 
 

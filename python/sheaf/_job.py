@@ -1,4 +1,4 @@
-"""Jobs: what a job file says, looked at, run and saved."""
+"""Jobs and their runs: defining, previewing, running and saving a job."""
 
 from __future__ import annotations
 
@@ -18,24 +18,25 @@ from typing import Any
 
 import pyarrow as pa
 
-from ._bar import Bar
+from ._bar import ProgressBar
 from ._cluster import Cluster, session, store
 from ._errors import locate_in_python
-from ._frames import category_columns, is_frame, is_place, is_text, read_stream, to_table
+from ._frames import category_columns, is_frame, is_location, is_text, read_stream, to_table
 from ._model import Model
-from ._program import Broken, SheafError, call, call_json
-from ._results import Facts, save_page, slices, trials
+from ._program import CheckFailedError, SheafError, call, call_json
+from ._results import AttributeDict, save_page, slices, trials
 from ._yaml import literal, write
 
 Tables = Mapping[str, Any]
-"""Tables by name: frames, or paths and URLs, or what a job file may say of a table."""
+"""Tables by name. Each is a DataFrame, a path, a URL, or a mapping of table options as in a job file."""
 
 
 class Plan:
-    """What a job would do. Printed, it is what `sheaf plan` shows; `facts` is the same for programs."""
+    """The result of `Job.plan`. It prints like `sheaf plan`, and `details` holds the same data as a dict."""
 
     def __init__(self, facts: dict[str, Any], text: str) -> None:
-        self.facts = Facts(facts)
+        self.details = AttributeDict(facts)
+        self.facts = self.details  # The former name of `details`.
         self._text = text
 
     def __repr__(self) -> str:
@@ -43,16 +44,23 @@ class Plan:
 
 
 class Job:
-    """A job file, or what would stand in one.
+    """A job, loaded from a job file or defined by passing the sections of a job file as keyword arguments.
 
     >>> sheaf.Job("churn.yaml")
     >>> sheaf.Job(tables={"orders": frame}, columns={"target": "returned"}, train={"algorithm": "lightgbm"})
 
-    `tables` are frames, paths or URLs, or what a job file says of a table, whose `path` may be a frame as well:
-    `{"path": frame, "time": "sent"}`. Beside a file they take the place of its own.
-
     A named pandas index becomes a column if the job mentions its name. Integer columns of the pandas type `category`
     are added to `columns.categorical`.
+
+    Parameters
+    ----------
+    file : path or mapping, optional
+        A job file, or its contents as a mapping.
+    tables : mapping, optional
+        The input tables by name. Each is a DataFrame, a path, a URL, or a mapping of table options whose `path` may be
+        a DataFrame, such as `{"path": frame, "time": "sent"}`. They replace the job file's tables of the same name.
+    **sections
+        Other sections of a job file, such as `columns` and `train`. They cannot be combined with a path.
     """
 
     _caller = "sheaf.Job({section}=...)"
@@ -73,7 +81,10 @@ class Job:
         elif file is not None:
             self._file = Path(file).absolute()
             if sections:
-                raise TypeError(f"{self._file.name} has sections of its own; change them by run({{'train.l2': 0.1}})")
+                raise TypeError(
+                    f"sections cannot be passed together with the job file {self._file.name}; "
+                    "override its settings when you run it, as in run({'train.l2': 0.1})"
+                )
         self._sections = {**given, **sections}
         self._tables = dict(self._sections.pop("tables", None) or {}) | dict(tables or {})
         self._frames: dict[str, Path] = {}
@@ -87,49 +98,56 @@ class Job:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.forget()
+        self.close()
 
-    def forget(self) -> None:
-        """Removes the files that frames were kept in; they are written again when they are needed."""
+    def close(self) -> None:
+        """Deletes the temporary copies of the job's DataFrames. They are written again if the job is used later."""
         for file in self._frames.values():
             discard_frame(file)
         self._frames.clear()
 
+    def forget(self) -> None:
+        """Calls `close`. This is its former name."""
+        self.close()
+
     def to_yaml(self) -> str:
-        """The job as a job file; frames stand in it as the files that they are kept in."""
-        return write(self._document({name: self._place(name) for name in self._tables}))
+        """Returns the job as YAML. Each DataFrame appears as the path of its temporary file."""
+        return write(self._document({name: self._table_entry(name) for name in self._tables}))
 
     def save(self, path: str | os.PathLike[str]) -> Path:
-        """Writes the job file that production runs. Frames are written beside it, a Parquet file each."""
+        """Saves the job as a job file, with each DataFrame as a Parquet file next to it, and returns its path."""
         target = Path(path).absolute()
         if self._file is not None:
-            raise ValueError(f"the job is a file already: {self._file}")
-        places: dict[str, Any] = {}
+            raise ValueError(f"cannot save a job that was loaded from a file; copy {self._file} instead")
+        entries: dict[str, Any] = {}
         for name in self._tables:
-            frame, said = self._split(name)
+            frame, table_options = self._split(name)
             if frame is None:
-                places[name] = self._place(name)
+                entries[name] = self._table_entry(name)
                 continue
             file = target.parent / f"{target.stem}-{name}.parquet"
             _write_parquet(self._convert(name, frame), file)
-            places[name] = {"path": file.name, **said} if said else file.name
-        target.write_text(write(self._document(places)), encoding="utf-8")
+            entries[name] = {"path": file.name, **table_options} if table_options else file.name
+        target.write_text(write(self._document(entries)), encoding="utf-8")
         return target
 
     def prepared(self, limit: int = 1000, changes: Mapping[str, Any] | None = None) -> pa.Table:
-        """The first prepared rows: what the job's tables and `prepare` come to."""
+        """Returns the first `limit` rows of the `prepare` query. `changes` overrides settings, as in `run`."""
         return self._head("prepare", limit, changes)
 
     def features(self, limit: int = 1000, changes: Mapping[str, Any] | None = None) -> pa.Table:
-        """What learners see of the first rows. Steps are fitted over the first 100,000 prepared rows."""
+        """Returns the first `limit` rows after the feature steps.
+
+        For this preview, the steps are fitted on the first 100,000 prepared rows.
+        """
         return self._head("features", limit, changes)
 
     def plan(self, changes: Mapping[str, Any] | None = None) -> Plan:
-        """What would run, every column with its role, rows and memory."""
+        """Returns the job's plan without running it: the role of each column, and estimates of rows and memory."""
         arguments, folders = self._arguments(changes, tables=True)
         arguments = ["plan", *arguments, *_roots(folders), "--store", store()]
         facts = call_json(arguments, rewrite=self._rewrite)
-        return Plan(facts, call(arguments, remarks=lambda _: False).decode())
+        return Plan(facts, call(arguments, is_notice=lambda _: False).decode())
 
     def run(
         self,
@@ -138,32 +156,48 @@ class Job:
         on: Cluster | None = None,
         quiet: bool = False,
     ) -> Run:
-        """Runs the job and waits for its end; `changes` are settings by their path, such as `{"train.trees": 500}`.
+        """Runs the job and waits for it to finish.
 
-        Ctrl-C detaches: the job goes on, and `wait()` of what is returned attaches again.
+        Ctrl-C detaches and leaves the job running. Call `wait()` on the returned `Run` to reattach.
+
+        Parameters
+        ----------
+        changes : mapping, optional
+            Settings to override for this run, by their dotted path, such as `{"train.trees": 500}`.
+        on : Cluster, optional
+            The cluster to run on. The default is the local cluster.
+        quiet : bool, default=False
+            Whether to hide the progress bar.
+
+        Raises
+        ------
+        InvalidJob
+            If the job is invalid.
+        CheckFailedError
+            If a check fails or a metric violates its threshold.
         """
-        place = on or session()
-        if not place.is_local:
-            self._refuse_frames(place)
+        cluster = on or session()
+        if not cluster.is_local:
+            self._reject_frames(cluster)
         arguments, folders = self._arguments(changes, tables=True)
-        env = place.env(folders)
-        # The same key again gives the same job: so its id is found when nobody waits for its end.
+        env = cluster.env(folders)
+        # Submitting again with the same idempotency key returns the same job, which recovers its ID after Ctrl-C.
         submit = ["submit", *arguments, "--key", f"python-{uuid.uuid4()}"]
-        bar = Bar(quiet)
+        bar = ProgressBar(quiet)
         try:
-            result = call_json([*submit, "--watch"], env=env, progress=bar, remarks=_is_remark, rewrite=self._rewrite)
+            result = call_json([*submit, "--watch"], env=env, progress=bar, is_notice=_is_notice, rewrite=self._rewrite)
         except KeyboardInterrupt:
             bar.close()
             job = call_json([*submit, "--quiet"], env=env)["job"]
-            print(f"detached; job {job} goes on: wait() attaches again, cancel() ends it")
-            return Run(job, place)
-        except Broken as error:
+            print(f"detached; job {job} is still running: call wait() to reattach or cancel() to stop it")
+            return Run(job, cluster)
+        except CheckFailedError as error:
             if error.result:
-                error.run = Run(error.result["job"], place, error.result)  # type: ignore[attr-defined]
+                error.run = Run(error.result["job"], cluster, error.result)  # type: ignore[attr-defined]
             raise
         finally:
             bar.close()
-        return Run(result["job"], place, result)
+        return Run(result["job"], cluster, result)
 
     def _head(self, stage: str, limit: int, changes: Mapping[str, Any] | None) -> pa.Table:
         arguments, folders = self._arguments(changes, tables=False)
@@ -171,15 +205,18 @@ class Job:
         return call(["data", "head", *arguments, *options], read=read_stream, rewrite=self._rewrite)
 
     def _arguments(self, changes: Mapping[str, Any] | None, *, tables: bool) -> tuple[list[str], list[Path]]:
-        """The job file with its options, and the folders that it reads. `tables`: whether `--table` is understood."""
-        places = {name: self._place(name) for name in self._tables}
-        folders, options = _folders(places), _set_options(changes)
+        """Returns the command-line arguments for the job, and the directories that it reads.
+
+        `tables` is whether the subcommand accepts `--table`.
+        """
+        entries = {name: self._table_entry(name) for name in self._tables}
+        folders, options = _folders(entries), _set_options(changes)
         if self._file is not None:
-            arguments = [str(self._file), *options, *_table_options(places, tables)]
+            arguments = [str(self._file), *options, *_table_options(entries, tables)]
             if tables:
                 self._warn_of_categories(arguments, folders)
             return arguments, [self._file.parent, *folders]
-        file = self._write_job_file(self._document(places, changes))
+        file = self._write_job_file(self._document(entries, changes))
         return [str(file), *options], [file.parent, *folders]
 
     def _write_job_file(self, document: Mapping[str, Any]) -> Path:
@@ -197,11 +234,11 @@ class Job:
             message = message.replace(str(frame), f"<frame {name}>")
         return message
 
-    def _document(self, places: Mapping[str, Any], changes: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    def _document(self, entries: Mapping[str, Any], changes: Mapping[str, Any] | None = None) -> dict[str, Any]:
         """Returns the job as the mapping that a job file holds, with the integer categories of frames declared."""
         sections = {"version": 1, "name": "notebook", **self._sections}
         head = {name: sections.pop(name) for name in ("version", "name")}
-        document = {**head, "tables": dict(places), **sections}
+        document = {**head, "tables": dict(entries), **sections}
         if self._file is not None or not ("train" in sections or "features" in sections):
             return document
         columns = dict(sections.get("columns") or {})
@@ -214,14 +251,22 @@ class Job:
 
     def _integer_categories(self, document: Mapping[str, Any], changes: Mapping[str, Any] | None) -> list[str]:
         """Returns the integer features that are categories in a frame."""
-        places = {name: self._place(name) for name in self._tables}
+        entries = {name: self._table_entry(name) for name in self._tables}
         categories = set().union(*self._categories.values())
         if not categories:
             return []
-        # Only the program knows which columns `prepare` returns, and which of them have a role.
-        file = self._write_job_file({**document, "tables": places})
-        command = ["data", "schema", str(file), "--after", "prepare", *_set_options(changes), *_roots(_folders(places))]
-        prepared = call_json(command, remarks=lambda _: False, rewrite=self._rewrite)["columns"]
+        # Only the `sheaf` command knows which columns `prepare` returns, and which of them have a role.
+        file = self._write_job_file({**document, "tables": entries})
+        command = [
+            "data",
+            "schema",
+            str(file),
+            "--after",
+            "prepare",
+            *_set_options(changes),
+            *_roots(_folders(entries)),
+        ]
+        prepared = call_json(command, is_notice=lambda _: False, rewrite=self._rewrite)["columns"]
         features = {one["name"]: one["type"] for one in prepared if one["role"] == "feature"}
         kinds = {name: kind for name, kind in features.items() if name in categories}
         for name in (name for name, kind in kinds.items() if kind.startswith("float")):
@@ -230,12 +275,15 @@ class Job:
         return [name for name, kind in kinds.items() if kind.startswith(("int", "uint"))]
 
     def _warn_of_categories(self, arguments: list[str], folders: list[Path]) -> None:
-        """Warns of categories that a job file treats as numbers. The file must mean the same here as in production."""
+        """Warns about categorical columns that a job file treats as numbers.
+
+        The file is not adjusted, because it must behave the same here as in production.
+        """
         categories = set().union(*self._categories.values())
         if not categories:
             return
         command = ["plan", *arguments, *_roots(folders), "--store", store()]
-        for column in call_json(command, remarks=lambda _: False, rewrite=self._rewrite)["columns"]:
+        for column in call_json(command, is_notice=lambda _: False, rewrite=self._rewrite)["columns"]:
             is_number = column["role"] == "feature" and column["used"] and not re.search("categor|encod", column["why"])
             if is_number and column["name"] in categories:
                 message = f"column `{column['name']}` is a category in the frame, but a number in the job file"
@@ -266,33 +314,38 @@ class Job:
                 sections += [table.get(key) for key in ("sql", "time") if isinstance(table.get(key), str)]
         return any(re.search(word, text) for text in _strings(sections))
 
-    def _place(self, name: str) -> Any:
-        """Where a table lies: an absolute path or URL, a frame's own file, or what the job says of it."""
+    def _table_entry(self, name: str) -> Any:
+        """Returns a table's entry for the job file: an absolute path, a URL or a mapping of options.
+
+        A DataFrame is written to a temporary file on first use.
+        """
         table = self._tables[name]
-        if is_place(table):
+        if is_location(table):
             return _absolute(os.fspath(table))
-        frame, said = self._split(name)
+        frame, table_options = self._split(name)
         if frame is None:
             return {**table, "path": _absolute(str(table["path"]))} if "path" in table else dict(table)
         if name not in self._frames or not self._frames[name].exists():
-            self._frames[name] = keep(self._convert(name, frame), name)
-        return {"path": str(self._frames[name]), **said} if said else str(self._frames[name])
+            self._frames[name] = write_frame(self._convert(name, frame), name)
+        return {"path": str(self._frames[name]), **table_options} if table_options else str(self._frames[name])
 
     def _split(self, name: str) -> tuple[Any, dict[str, Any]]:
-        """The frame of a table, if it is one, and what is said of it beside: `{"path": frame, "time": "sent"}`."""
+        """Splits a table such as `{"path": frame, "time": "sent"}` into its DataFrame, if any, and other options."""
         table = self._tables[name]
         if isinstance(table, Mapping) and is_frame(table.get("path")):
             return table["path"], {key: value for key, value in table.items() if key != "path"}
         return (table if _is_frame(table) else None), {}
 
-    def _refuse_frames(self, place: Cluster) -> None:
+    def _reject_frames(self, cluster: Cluster) -> None:
         frames = [name for name in self._tables if self._split(name)[0] is not None]
         if frames:
-            raise ValueError(f"{place!r} cannot read the frame `{frames[0]}`: write it to storage that it reads")
+            raise ValueError(
+                f"{cluster!r} cannot read the frame `{frames[0]}`: write it to storage that the cluster can access"
+            )
 
 
 class Run:
-    """A job on its way, or at its end."""
+    """A submitted job, which is either running or finished."""
 
     def __init__(self, job: str, place: Cluster, result: dict[str, Any] | None = None) -> None:
         self.id = job
@@ -302,14 +355,14 @@ class Run:
 
     def __repr__(self) -> str:
         if self._result is None:
-            return f"<sheaf job {self.id}, not waited for>"
+            return f"<sheaf job {self.id}, detached>"
         head = f"<sheaf job {self.id}: {self.result.get('name')} {self.result.get('state')}"
         metrics = self.result.get("metrics") or {}
         segment = next((name for name in ("test", "validation", "train") if name in metrics), None)
-        facts = [
+        summary = [
             f"{segment} {name} {value:.4g}" for name, value in (metrics.get(segment) or {}).items() if value is not None
         ]
-        return f"{head}{', ' if facts else ''}{', '.join(facts[:3])}>"
+        return f"{head}{', ' if summary else ''}{', '.join(summary[:3])}>"
 
     def _repr_html_(self) -> str | None:
         if self._result is None:
@@ -318,9 +371,9 @@ class Run:
         return f'<iframe srcdoc="{page}" style="width:100%;height:46em;border:0" sandbox="allow-scripts"></iframe>'
 
     def wait(self, quiet: bool = False) -> Run:
-        """Waits for the end of a job that was detached from."""
+        """Reattaches to a detached job, waits for it to finish, and returns this run."""
         if self._result is None:
-            bar = Bar(quiet)
+            bar = ProgressBar(quiet)
             try:
                 self._result = call_json(["jobs", "watch", self.id], env=self._place.env(), progress=bar)
             finally:
@@ -328,40 +381,40 @@ class Run:
         return self
 
     def cancel(self) -> None:
-        """Ends the job."""
+        """Cancels the job."""
         call(["jobs", "cancel", self.id], env=self._place.env())
 
     @property
-    def result(self) -> Facts:
-        """All that came of it, as `sheaf run -o json` says it."""
+    def result(self) -> AttributeDict:
+        """The complete job result, as printed by `sheaf run -o json`."""
         if self._result is None:
-            raise SheafError(f"job {self.id} was not waited for: wait() does it")
-        return Facts(self._result)
+            raise SheafError(f"the result of job {self.id} is not available yet; call wait() first")
+        return AttributeDict(self._result)
 
     @property
-    def metrics(self) -> Facts:
-        """Metrics by segment: `run.metrics.test.auc`."""
-        return Facts(self.result.get("metrics") or {})
+    def metrics(self) -> AttributeDict:
+        """The metrics of each data split, as in `run.metrics.test.auc`."""
+        return AttributeDict(self.result.get("metrics") or {})
 
     @property
     def model(self) -> Model:
-        """The model that it trained."""
+        """The model that the job trained."""
         if self._model is not None:
             return self._model
         found = self.result.get("model") or {}
         if not found:
-            raise SheafError(f"job {self.id} trained no model")
+            raise SheafError(f"job {self.id} did not train a model")
         name = f"{found['name']}@{found['version']}" if found.get("name") else found.get("reference", self.id)
         return Model(name, str(self.result.get("store") or store()))
 
     @property
     def leaderboard(self) -> pa.Table:
-        """The trials of its search, the best first: settings, mean and spread of each metric, seconds."""
+        """The hyperparameter search's trials, best first, with their settings, metrics (mean and std) and seconds."""
         return trials(self.result)
 
     @property
     def slices(self) -> pa.Table:
-        """The metrics of each slice, a row each."""
+        """The metrics by slice, with one row for each slice."""
         return slices(self.result)
 
     def report(self, path: str | os.PathLike[str] | None = None) -> str:
@@ -373,20 +426,20 @@ class Run:
         return save_page(page, path)
 
 
-def _is_remark(line: str) -> bool:
-    """Whether a line says more than that the job was taken."""
+def _is_notice(line: str) -> bool:
+    """Returns whether a line of standard error is worth showing, unlike the routine lines that confirm a submission."""
     return not line.startswith(("job ", "estimate: "))
 
 
-def keep(frame: Any, name: str) -> Path:
-    """Writes a frame where jobs of this session read it."""
+def write_frame(frame: Any, name: str) -> Path:
+    """Writes a DataFrame to a temporary Parquet file that the local cluster can read."""
     file = session().make_folder() / f"{name}.parquet"
     _write_parquet(to_table(frame, f"table {name}"), file)
     return file
 
 
 def discard_frame(file: Path) -> None:
-    """Removes a file that `keep` has written, with its folder."""
+    """Deletes a file that `write_frame` has written, and its directory."""
     shutil.rmtree(file.parent, ignore_errors=True)
 
 
@@ -394,31 +447,31 @@ def _write_parquet(table: pa.Table, file: Path) -> None:
     import pyarrow.parquet as pq
 
     if table.num_columns == 0:
-        raise ValueError(f"{file.name} would have no columns")
+        raise ValueError(f"cannot write {file.name}: the frame has no columns")
     pq.write_table(table, file)
 
 
 def _is_frame(table: Any) -> bool:
-    """Whether a table is given by its rows, and neither by a place nor by what a job file says of one."""
-    is_said = isinstance(table, Mapping) and any(isinstance(table.get(key), str) for key in ("path", "sql"))
-    return not (is_place(table) or is_said)
+    """Returns whether a table is in-memory data rather than a path, a URL or a mapping of table options."""
+    has_options = isinstance(table, Mapping) and any(isinstance(table.get(key), str) for key in ("path", "sql"))
+    return not (is_location(table) or has_options)
 
 
-def _absolute(place: str) -> str:
-    if "://" in place or place.startswith("$"):
-        return place
-    kept = "/" if place.endswith("/") else ""
-    return os.path.abspath(place) + kept
+def _absolute(location: str) -> str:
+    if "://" in location or location.startswith("$"):
+        return location
+    trailing_slash = "/" if location.endswith("/") else ""
+    return os.path.abspath(location) + trailing_slash
 
 
-def _folder(place: str) -> Path:
-    """The folder that a place with stars or a file lies in."""
-    fixed = Path(place.partition("*")[0])
+def _folder(location: str) -> Path:
+    """Returns the directory that contains a file, or the files that match a glob pattern."""
+    fixed = Path(location.partition("*")[0])
     return fixed if fixed.is_dir() else fixed.parent
 
 
-def _folders(places: Mapping[str, Any]) -> list[Path]:
-    paths = [place.get("path") if isinstance(place, dict) else place for place in places.values()]
+def _folders(entries: Mapping[str, Any]) -> list[Path]:
+    paths = [location.get("path") if isinstance(location, dict) else location for location in entries.values()]
     return [_folder(path) for path in paths if isinstance(path, str) and "://" not in path]
 
 
@@ -426,11 +479,13 @@ def _set_options(changes: Mapping[str, Any] | None) -> list[str]:
     return [f"--set={name}={_setting(value)}" for name, value in (changes or {}).items()]
 
 
-def _table_options(places: Mapping[str, Any], as_tables: bool) -> list[str]:
-    """Returns the options that replace the tables of a job file. `as_tables`: whether `--table` is understood."""
+def _table_options(entries: Mapping[str, Any], as_tables: bool) -> list[str]:
+    """Returns the options that replace the tables of a job file. They use `--table` only if `as_tables` is set."""
     return [
-        f"--table={name}={place}" if as_tables and isinstance(place, str) else f"--set=tables.{name}={_setting(place)}"
-        for name, place in places.items()
+        f"--table={name}={location}"
+        if as_tables and isinstance(location, str)
+        else f"--set=tables.{name}={_setting(location)}"
+        for name, location in entries.items()
     ]
 
 

@@ -1,4 +1,4 @@
-"""Models of the registry: scoring, aliases, export and monitoring."""
+"""Models in the registry: scoring, aliases, export and monitoring."""
 
 from __future__ import annotations
 
@@ -16,45 +16,65 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ._artifact import read_artifact
-from ._cluster import store
-from ._frames import has_duplicates, is_frame, is_pandas, is_place, like, match_keys, read_stream, stream, to_table
-from ._program import Broken, call, call_json
-from ._results import Facts, save_page
+from ._cluster import store as default_store
+from ._frames import (
+    convert_like,
+    has_duplicates,
+    is_frame,
+    is_location,
+    is_pandas,
+    match_keys,
+    read_stream,
+    stream,
+    to_table,
+)
+from ._program import CheckFailedError, call, call_json
+from ._results import AttributeDict, save_page
 
 
 class Model:
-    """A model of the registry, by `name@version`, `name@alias`, `name@latest` or the id of its job."""
+    """A model in the registry.
 
-    def __init__(self, reference: str, place: str | None = None) -> None:
+    Parameters
+    ----------
+    reference : str
+        `name@version`, `name@alias`, `name@latest`, or the ID of the job that trained the model.
+    place : str, optional
+        The former name of `store`.
+    store : str, optional
+        The location of the store that holds the registry. The default is `SHEAF_STORE`, or `.sheaf`.
+    """
+
+    def __init__(self, reference: str, place: str | None = None, *, store: str | None = None) -> None:
         self.reference = reference
-        self.store = place or store()
+        self.store = _resolve_alias("store", store, "place", place) or default_store()
 
     def __repr__(self) -> str:
         return f"sheaf.model({self.reference!r})"
 
     @cached_property
     def record(self) -> dict[str, Any]:
-        """All that is known of it, as `sheaf models show -o json` says it."""
+        """The model's registry entry, as printed by `sheaf models show -o json`."""
         found: dict[str, Any] = call_json(["models", "show", self.reference, "--store", self.store])
         return found
 
     @property
     def metrics(self) -> dict[str, Any]:
-        """Metrics by segment."""
+        """The metrics of each data split (train, validation, test)."""
         return self.record.get("metrics") or {}
 
     @property
     def coefficients(self) -> dict[str, float]:
-        """Of a linear model, by feature."""
+        """The coefficients of a linear model, keyed by feature."""
         return self.record.get("coefficients") or {}
 
     @property
     def importances(self) -> dict[str, float]:
-        """Of a model of trees, by feature."""
+        """The feature importances of a tree model, keyed by feature."""
         return self.record.get("importances") or {}
 
     def publish_trial(self, trial: int, *, name: str | None = None, alias: str | None = None) -> Model:
-        """Trains another trial of the search that this model won, on this machine, and publishes it."""
+        """Retrains another trial of this model's hyperparameter search on this machine, and publishes it."""
         options = [
             f"--{key}={value}"
             for key, value in (("trial", trial), ("name", name), ("alias", alias))
@@ -63,8 +83,10 @@ class Model:
         options += [
             f"--table={table['name']}={table['path']}" for table in self.record["job"]["tables"] if table["path"]
         ]
-        made = call_json(["models", "publish", self.reference, *options, "--store", self.store, "--quiet"])["model"]
-        return Model(f"{made['name']}@{made['version']}", self.store)
+        published = call_json(["models", "publish", self.reference, *options, "--store", self.store, "--quiet"])[
+            "model"
+        ]
+        return Model(f"{published['name']}@{published['version']}", self.store)
 
     def predict(
         self,
@@ -75,26 +97,36 @@ class Model:
         prepared: bool | None = None,
         **tables: Any,
     ) -> Any:
-        """Scores a frame, and returns a frame of the same kind with the same row order and index.
+        """Scores a DataFrame, and returns a DataFrame of the same type with the same row order and index.
 
-        The frame stands for the table that the model's job reads, and the job's `prepare` runs over it, unless
-        `prepared=True`. If `prepare` merges or repeats rows, this raises an error. Tables can also be passed by name,
-        as in `predict(orders=…, customers=…)`. The result then has one row for each prepared row, with its key.
-
-        `explain` adds what each feature contributes to a score, or the largest `explain` contributions.
+        Parameters
+        ----------
+        rows : DataFrame, optional
+            New rows of the table that the model was trained on. The job's `prepare` query is applied to them. If it
+            merges or repeats rows, `InvalidJob` is raised; pass the table by name in that case.
+        explain : bool or int, default=False
+            Whether to add each feature's contribution to the score (its SHAP value). An integer adds only that many of
+            the largest contributions.
+        keep : list of str, optional
+            Input columns to copy to the result.
+        prepared : bool, optional
+            If true, `rows` are already prepared and the job's SQL is skipped.
+        **tables : DataFrame or path
+            Input tables by name, instead of `rows`, as in `predict(orders=…, customers=…)`. The result then has one row
+            for each prepared row, with its key columns.
         """
         if tables and rows is not None:
-            raise TypeError("give one frame, or tables by their names")
+            raise TypeError("pass either one frame or tables as keyword arguments, but not both")
         if not tables and rows is None:
-            raise TypeError("give the rows to score")
+            raise TypeError("no rows to score; pass a frame, or tables as keyword arguments")
         version, options = self._current_version(), self._options(explain, keep)
         if tables:
-            return version._of_tables(tables, options, keep or [])
+            return version._predict_tables(tables, options, keep or [])
         name = None if prepared else version._table()
         if name is None and not prepared:
             version._warn_of_skipped_views()
-        scored = version._pass(version._to_table(rows, name), name, options)
-        return like(rows, version._without_keys(scored, keep or []))
+        scored = version._score_stream(version._to_table(rows, name), name, options)
+        return convert_like(rows, version._without_keys(scored, keep or []))
 
     def _current_version(self) -> Model:
         """Returns the version that the reference names now, and updates `record` if an alias or `latest` has moved."""
@@ -114,10 +146,10 @@ class Model:
 
     def scores(self, rows: pa.Table, explain: bool | int = False, *, margins: bool = False) -> pa.Table:
         """Scores prepared rows, and returns their keys and predictions. `margins` adds the raw scores."""
-        return self._pass(rows, None, self._options(explain, None) + (["--margins"] if margins else []))
+        return self._score_stream(rows, None, self._options(explain, None) + (["--margins"] if margins else []))
 
-    def _pass(self, rows: pa.Table, name: str | None, options: list[str]) -> pa.Table:
-        """Sends rows through the program: those of a table, or prepared ones."""
+    def _score_stream(self, rows: pa.Table, name: str | None, options: list[str]) -> pa.Table:
+        """Scores rows with `sheaf predict`. They are rows of the table `name`, or prepared rows if that is `None`."""
         source = ["--input", "-"] if name is None else ["--table", f"{name}=-"]
         command = ["predict", self.reference, *source, "--to", "-", "--store", self.store, *options]
         return call(command, write=stream(rows), read=read_stream)
@@ -144,10 +176,10 @@ class Model:
         return self._file_tables[0]
 
     def _table(self) -> str | None:
-        """Returns the table that a single frame stands for, or `None` if the model reads its rows as they are."""
+        """Returns the name of the table that a single frame replaces, or `None` if the model needs no SQL."""
         job = self.record.get("job") or {}
         # Without `prepare`, a job reads its last table, which may be a view such as `history`. The view `split`
-        # only assigns training rows to their parts.
+        # only assigns rows to the train, validation and test splits.
         last = job["tables"][-1] if len(self._file_tables) == 1 else {}
         reads_view = last.get("sql") and last["name"] != "split"
         if not (job.get("prepare") or reads_view):
@@ -189,74 +221,81 @@ class Model:
         return int(step["size"]) if step and step["columns"] == ["x"] else None
 
     def _without_keys(self, scored: pa.Table, keep: list[str]) -> pa.Table:
-        """Rows of a frame are known by their order; who wants a column beside them says so."""
+        """Drops the key columns that are not in `keep`. Predictions for a single frame are matched by position."""
         return scored.drop_columns([name for name in self._key if name in scored.column_names and name not in keep])
 
-    def _of_tables(self, tables: dict[str, Any], options: list[str], keep: list[str]) -> Any:
+    def _predict_tables(self, tables: dict[str, Any], options: list[str], keep: list[str]) -> Any:
         """Scores tables that are given by name. The rows of the result are identified by their key."""
         import pyarrow.dataset as ds
 
-        frames = {name: table for name, table in tables.items() if not is_place(table)}
+        frames = {name: table for name, table in tables.items() if not is_location(table)}
         if frames and not (self._key or keep):
             if len(tables) == 1 and list(tables) == self._file_tables:
                 (name,) = tables
-                return like(frames[name], self._pass(self._to_table(frames[name], name), name, options))
+                return convert_like(frames[name], self._score_stream(self._to_table(frames[name], name), name, options))
             raise ValueError(
-                "the model has no `columns.key`, so nothing would tell which row a prediction belongs to; "
-                'name identifying columns, as in predict(..., keep=["id"])'
+                "the model has no `columns.key`, so predictions cannot be matched to input rows; "
+                'pass identifying columns, as in predict(..., keep=["id"])'
             )
         converted = {name: self._to_table(frame, name) for name, frame in frames.items()}
         with tempfile.TemporaryDirectory(prefix="sheaf-predict-") as folder:
-            places, target = _table_options(tables | converted, Path(folder)), Path(folder) / "scored"
-            command = ["predict", self.reference, *places, "--to", str(target), "--store", self.store, "--quiet"]
+            table_options, target = _table_options(tables | converted, Path(folder)), Path(folder) / "scored"
+            command = ["predict", self.reference, *table_options, "--to", str(target), "--store", self.store, "--quiet"]
             call([*command, "-o", "json", *options])
             files = sorted(str(file) for file in target.rglob("*.parquet"))
             scored = ds.dataset(files).to_table()
         identifying = list(dict.fromkeys([*self._key, *keep]))
-        # The kept columns may tell rows apart where the key is absent or repeated.
+        # The kept columns may identify rows where the key is absent or repeated.
         attempts = [(name, self._key) for name in converted] + [(name, identifying) for name in converted if keep]
         for name, columns in attempts:
             positions = match_keys(scored, converted[name], columns)
             if positions is not None:
                 order = pc.sort_indices(positions)
                 frame = frames[name].iloc[positions.take(order).to_numpy()] if is_pandas(frames[name]) else frames[name]
-                return like(frame, scored.take(order))
+                return convert_like(frame, scored.take(order))
         if frames and has_duplicates(scored.select([name for name in identifying if name in scored.column_names])):
             warnings.warn(
                 f"the predictions are not in the order of the frames, and several have the same {identifying}; "
-                'name columns that identify a row, as in predict(..., keep=["id"])',
+                'pass columns that identify a row, as in predict(..., keep=["id"])',
                 stacklevel=3,
             )
         first = next(iter(frames.values()), None)
-        return scored.to_pandas() if is_pandas(first) else like(first, scored)
+        return scored.to_pandas() if is_pandas(first) else convert_like(first, scored)
 
     def publish(self, name: str, *, alias: str | None = None) -> Model:
         """Adds the model to the current registry as a new version of `name`, and optionally gives it an alias."""
-        published = _import_file(self._exported(), store(), name)
+        published = _import_file(self._exported(), default_store(), name)
         return published if alias is None else published.promote(alias)
 
-    def promote(self, alias: str = "production", *, why: str | None = None) -> Model:
-        """Points an alias to this version, and returns the version. Servers that follow the alias switch to it."""
+    def promote(self, alias: str = "production", *, reason: str | None = None, why: str | None = None) -> Model:
+        """Points an alias to this version, and returns the version. Servers that follow the alias switch to it.
+
+        `reason` is recorded in the alias history. `why` is its former name.
+        """
+        reason = _resolve_alias("reason", reason, "why", why)
         name, version = self._name(), self.record["version"]
         current = Model(self.reference, self.store).record["version"]
         if current != version:
             raise ValueError(
                 f"{self.reference} was version {version} when it was read, but is version {current} now; "
-                f'name the one to promote, as in sheaf.model("{name}@{version}").promote()'
+                f'specify the version to promote, as in sheaf.model("{name}@{version}").promote()'
             )
-        return self._move_alias("promote", f"{name}@{version}", alias, why)
+        return self._move_alias("promote", f"{name}@{version}", alias, reason)
 
-    def rollback(self, alias: str | None = None, *, why: str | None = None) -> Model:
-        """Moves an alias back, and returns the version that has it afterwards.
+    def rollback(self, alias: str | None = None, *, reason: str | None = None, why: str | None = None) -> Model:
+        """Rolls an alias back, and returns the version that it then points to.
 
-        If this version has the alias, the alias returns to the version before. Otherwise it returns to this version.
-        The default is the alias in the model's reference, or `production`.
+        If the alias points to this version, it moves to the version that it pointed to before. Otherwise it moves back
+        to this version. `alias` defaults to the alias in the model's reference, or to `production`.
+
+        `reason` is recorded in the alias history. `why` is its former name.
         """
+        reason = _resolve_alias("reason", reason, "why", why)
         name, suffix = self._name(), self.reference.partition("@")[2]
         alias = alias or ("production" if suffix in ("", "latest") or suffix.isdigit() else suffix)
         current = Model(f"{name}@{alias}", self.store).record["version"]
         has_alias = suffix == alias or current == self.record["version"]
-        return self._move_alias("rollback", name if has_alias else f"{name}@{self.record['version']}", alias, why)
+        return self._move_alias("rollback", name if has_alias else f"{name}@{self.record['version']}", alias, reason)
 
     def history(self) -> list[dict[str, Any]]:
         """Returns the alias changes of all versions of this model: what moved, when, by whom and why."""
@@ -268,9 +307,10 @@ class Model:
             raise ValueError('the model is not in the registry and cannot have aliases; call publish("NAME") first')
         return str(self.record["name"])
 
-    def _move_alias(self, command: str, reference: str, alias: str, why: str | None) -> Model:
-        reason = [] if why is None else [f"--why={why}"]
-        moved = call_json(["models", command, reference, alias, *reason, "--store", self.store])
+    def _move_alias(self, command: str, reference: str, alias: str, reason: str | None) -> Model:
+        # `--why` is the former name of `--reason`, and every release accepts it.
+        options = [] if reason is None else [f"--why={reason}"]
+        moved = call_json(["models", command, reference, alias, *options, "--store", self.store])
         # The reference may be an alias that points elsewhere now.
         self._clear_cache()
         return Model(f"{moved['name']}@{moved['version']}", self.store)
@@ -299,27 +339,42 @@ class Model:
 
     def monitor(
         self, rows: Any = None, *, labels: Any = None, report: str | os.PathLike[str] | None = None, **tables: Any
-    ) -> Facts:
-        """Compares new rows with the training rows, measures the model if there are labels, and stores the observation.
+    ) -> AttributeDict:
+        """Checks new rows for drift, evaluates the model if there are labels, and stores the observation.
 
-        `rows`, `labels` and the named tables are frames or paths. `labels` has the key columns and the target. `report`
-        names an HTML file to write. A violated limit raises `Broken`, whose `result` is what would be returned.
+        Parameters
+        ----------
+        rows : DataFrame or path, optional
+            New rows of the table that the model was trained on.
+        labels : DataFrame or path, optional
+            Labels that arrived separately from the rows: the key columns and the target.
+        report : path, optional
+            The file to write an HTML report to.
+        **tables : DataFrame or path
+            Input tables by name, instead of `rows`.
+
+        Raises
+        ------
+        CheckFailedError
+            If a monitoring threshold is violated. Its `result` holds the value that would have been returned.
         """
         if (rows is None) == (not tables):
-            raise TypeError("pass either one frame, or tables by their names")
+            raise TypeError("pass either one frame or tables as keyword arguments, but not both")
         version = self._current_version()
         tables = tables or {version._only_table("monitor({tables})"): rows}
-        tables = {name: one if is_place(one) else version._to_table(one, name) for name, one in tables.items()}
+        tables = {name: one if is_location(one) else version._to_table(one, name) for name, one in tables.items()}
         with tempfile.TemporaryDirectory(prefix="sheaf-monitor-") as folder:
             options = _table_options(tables, Path(folder))
             if labels is not None:
-                options.append(f"--labels={_place(labels, Path(folder) / 'late-labels.parquet')}")
+                options.append(f"--labels={_table_location(labels, Path(folder) / 'late-labels.parquet')}")
             if report is not None:
                 options.append(f"--report={os.fspath(report)}")
             try:
-                return Facts(call_json(["monitor", version.reference, *options, "--store", self.store, "--quiet"]))
-            except Broken as error:
-                error.result = error.result and Facts(error.result)
+                return AttributeDict(
+                    call_json(["monitor", version.reference, *options, "--store", self.store, "--quiet"])
+                )
+            except CheckFailedError as error:
+                error.result = error.result and AttributeDict(error.result)
                 raise
 
     def observations(self, limit: int = 100) -> list[dict[str, Any]]:
@@ -363,48 +418,55 @@ class EmbeddedModel(Model):
         raise ValueError('the model is not in the registry and cannot have aliases; call publish("NAME") first')
 
 
+def _resolve_alias(name: str, value: str | None, old_name: str, old_value: str | None) -> str | None:
+    """Returns the value of an argument that can also be passed under its former name."""
+    if value is not None and old_value is not None:
+        raise TypeError(f"`{old_name}` is the former name of `{name}`; pass only `{name}`")
+    return old_value if value is None else value
+
+
 def _remove_folder(folder: str, owner: int) -> None:
     if os.getpid() == owner:  # A forked child must not remove the store of its parent.
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _import_file(exported: bytes, place: str, name: str | None) -> Model:
+def _import_file(exported: bytes, location: str, name: str | None) -> Model:
     with tempfile.TemporaryDirectory(prefix="sheaf-import-") as folder:
         file = Path(folder) / "model.sheaf"
         file.write_bytes(exported)
         named = [] if name is None else [f"--name={name}"]
-        imported = call_json(["models", "import", str(file), *named, "--store", place])
-    return Model(f"{imported['name']}@{imported['version']}", place)
+        imported = call_json(["models", "import", str(file), *named, "--store", location])
+    return Model(f"{imported['name']}@{imported['version']}", location)
 
 
-def _place(table: Any, file: Path) -> str:
+def _table_location(table: Any, file: Path) -> str:
     """Returns the location of a table. A frame is written to `file`."""
     import pyarrow.parquet as pq
 
-    if is_place(table):
+    if is_location(table):
         return str(table)
     pq.write_table(to_table(table), file)
     return str(file)
 
 
 def _table_options(tables: dict[str, Any], folder: Path) -> list[str]:
-    return [f"--table={name}={_place(table, folder / f'{name}.parquet')}" for name, table in tables.items()]
+    return [f"--table={name}={_table_location(table, folder / f'{name}.parquet')}" for name, table in tables.items()]
 
 
 def model(reference: str) -> Model:
-    """A model of the registry: `sheaf.model("churn@latest")`."""
+    """Opens a model in the registry, as in `sheaf.model("churn@latest")`. Raises `NotFound` if it does not exist."""
     found = Model(reference)
-    _ = found.record  # One that is not there is said now.
+    _ = found.record  # Raise NotFound now rather than on first use.
     return found
 
 
 def models() -> list[Model]:
-    """All models of the registry, each in its newest versions."""
-    place = store()
-    records = call_json(["models", "list", "--store", place])
+    """Returns the model versions in the registry, as listed by `sheaf models list`."""
+    location = default_store()
+    records = call_json(["models", "list", "--store", location])
     found = []
     for record in records:
-        one = Model(f"{record['name']}@{record['version']}", place)
+        one = Model(f"{record['name']}@{record['version']}", location)
         one.__dict__["record"] = record
         found.append(one)
     return found

@@ -1,4 +1,4 @@
-"""Models of other libraries in the registry, and models beside each other."""
+"""Model comparison, and the import of models from other libraries."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 import pyarrow as pa
 
 from ._cluster import store
-from ._frames import is_place, to_table
+from ._frames import is_location, to_table
 from ._import import import_model
 from ._model import Model
 from ._program import NotFound, call, call_json
@@ -20,10 +20,11 @@ __all__ = ["Comparison", "compare", "import_model"]
 
 
 class Comparison:
-    """Models over the same rows. Printed, it is what `sheaf models compare` shows; `facts` is the same for programs."""
+    """The result of `compare`. It prints like `sheaf models compare`, and `details` holds the same data as a dict."""
 
     def __init__(self, facts: dict[str, Any], text: str) -> None:
-        self.facts = facts
+        self.details = facts
+        self.facts = self.details  # The former name of `details`.
         self._text = text
 
     def __repr__(self) -> str:
@@ -31,13 +32,16 @@ class Comparison:
 
     @property
     def metrics(self) -> dict[str, dict[str, float]]:
-        """The metrics of each model by its reference; empty where the rows do not say what came true."""
-        return {model["reference"]: model["metrics"] or {} for model in self.facts["models"]}
+        """The metrics of each model, keyed by its reference. They are empty if the rows have no labels."""
+        return {model["reference"]: model["metrics"] or {} for model in self.details["models"]}
 
     @property
     def tests(self) -> dict[str, dict[str, Any]]:
-        """Of each model but the first, by metric: its `difference` to that, `interval`, `p_value` and `verdict`."""
-        return {other["model"]: other["tests"] or {} for other in self.facts["differences"]}
+        """The significance tests of each other model against the first, keyed by model and then by metric.
+
+        Each test has a `difference`, a confidence `interval`, a `p_value` and a `verdict`.
+        """
+        return {other["model"]: other["tests"] or {} for other in self.details["differences"]}
 
 
 def compare(
@@ -48,46 +52,56 @@ def compare(
     keep: Iterable[str] = (),
     **tables: Any,
 ) -> Comparison:
-    """Measures models over the same rows, and finds those where they are furthest apart.
+    """Evaluates models on the same rows, and finds the rows on which their predictions differ most.
 
-    `rows` are prepared rows; tables by their names are prepared by each model's own job. Frames, files and folders will
-    do.
+    Parameters
+    ----------
+    models : sequence of Model or str
+        The models or their references. The first is the baseline.
+    rows : DataFrame or path, optional
+        Prepared rows, which are passed to the models without running any SQL.
+    target : str, optional
+        The column that holds the labels.
+    keep : iterable of str
+        Input columns to show with the rows that differ most.
+    **tables : DataFrame or path
+        Input tables by name, instead of `rows`. Each model prepares them with the SQL of its own job.
     """
     if (rows is None) == (not tables):
-        raise TypeError("give prepared rows, or tables by their names")
+        raise TypeError("pass either prepared rows or tables as keyword arguments, but not both")
     references = [model.reference if isinstance(model, Model) else model for model in models]
-    place = next((model.store for model in models if isinstance(model, Model)), None) or store()
+    location = next((model.store for model in models if isinstance(model, Model)), None) or store()
     for model in models:
         if isinstance(model, Model):
-            _check_in_store(model, place)
+            _check_in_store(model, location)
     with tempfile.TemporaryDirectory(prefix="sheaf-compare-") as folder:
         given = {"--input": rows} if rows is not None else {f"--table={name}": table for name, table in tables.items()}
-        arguments = [f"{option}={_placed(table, Path(folder))}" for option, table in given.items()]
+        arguments = [f"{option}={_table_location(table, Path(folder))}" for option, table in given.items()]
         arguments += [f"--target={target}"] if target else []
         arguments += [f"--keep={','.join(keep)}"] if keep else []
-        command = ["models", "compare", *references, *arguments, "--store", place]
+        command = ["models", "compare", *references, *arguments, "--store", location]
         facts = call_json(command)
         return Comparison(facts, call(command).decode())
 
 
-def _check_in_store(model: Model, place: str) -> None:
-    """Raises an error unless the reference of a model names the same model in the store `place`."""
-    if model.store == place:
+def _check_in_store(model: Model, location: str) -> None:
+    """Raises an error unless the reference of a model names the same model in the store at `location`."""
+    if model.store == location:
         return
     with contextlib.suppress(NotFound):
-        if Model(model.reference, place).record["sha256"] == model.record["sha256"]:
+        if Model(model.reference, location).record["sha256"] == model.record["sha256"]:
             return
     raise ValueError(
         f"{model!r} is not in the same store as the first model, as happens after unpickling; "
-        'add each model to the registry with publish("NAME"), and compare what that returns'
+        'add each model to the registry with publish("NAME"), and compare the returned models'
     )
 
 
-def _placed(table: Any, folder: Path) -> str:
-    """Where a table lies; a frame is written there."""
+def _table_location(table: Any, folder: Path) -> str:
+    """Returns the path or URL of a table. A DataFrame is first written to `folder`."""
     import pyarrow.parquet as pq
 
-    if is_place(table):
+    if is_location(table):
         return str(table)
     file = folder / f"{len(list(folder.iterdir()))}.parquet"
     frame: pa.Table = to_table(table)

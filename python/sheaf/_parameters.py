@@ -26,7 +26,7 @@ class Parameterized(BaseEstimator):
     """Stores parameters under the names that the caller used, and resolves them when the estimator is fitted."""
 
     _aliases: ClassVar[Mapping[str, str]] = {}
-    """The parameter that each name from another library stands for."""
+    """Maps the parameter names of other libraries to Sheaf's names."""
 
     _extra: tuple[str, ...] = ()
     """The keywords that the constructor received outside its signature."""
@@ -43,7 +43,7 @@ class Parameterized(BaseEstimator):
     def _spellings(cls) -> dict[str, str]:
         """Returns the parameter for each folded name and alias."""
         own = {name: name for name in cls._names()}
-        return {_fold(name): meant for name, meant in {**cls._aliases, **own}.items()}
+        return {_fold(name): canonical for name, canonical in {**cls._aliases, **own}.items()}
 
     def get_params(self, deep: bool = True) -> dict[str, Any]:
         """Returns the parameters, and any aliases that have been set."""
@@ -57,7 +57,8 @@ class Parameterized(BaseEstimator):
         spellings = self._spellings()
         for name in params:
             if name not in self._extra and (name != name.strip("_") or _fold(name) not in spellings):
-                raise ValueError(f"{type(self).__name__} has no parameter {name!r}; it has {', '.join(self._names())}")
+                valid = ", ".join(self._names())
+                raise ValueError(f"{type(self).__name__} has no parameter {name!r}; valid parameters: {valid}")
         for name, value in params.items():
             setattr(self, name, value)
         return self
@@ -67,7 +68,7 @@ class Parameterized(BaseEstimator):
         return f"{type(self).__name__}({', '.join(given)})"
 
     def _resolve_params(self) -> dict[str, Any]:
-        """Returns the parameters that are set, under Sheaf's names. The program explains the ones it does not know."""
+        """Returns the parameters that are set, under Sheaf's names. Unknown names are left for the job to reject."""
         owner, spellings = type(self).__name__, self._spellings()
         params: dict[str, Any] = {}
         written: dict[str, str] = {}
@@ -75,11 +76,11 @@ class Parameterized(BaseEstimator):
             if value is None:
                 continue
             if _fold(name) in _SET_BY_FIT:
-                raise ValueError(f"{owner} has no parameter {name!r}; it follows from the class and the call of fit()")
-            meant = spellings.get(_fold(name), name)
-            if meant in params:
-                raise ValueError(f"{written[meant]!r} and {name!r} are the same parameter of {owner}; set only one")
-            params[meant], written[meant] = value, name
+                raise ValueError(f"{owner} has no parameter {name!r}; it is set automatically by fit()")
+            canonical = spellings.get(_fold(name), name)
+            if canonical in params:
+                raise ValueError(f"{written[canonical]!r} and {name!r} are the same parameter of {owner}; set only one")
+            params[canonical], written[canonical] = value, name
 
         # Meta-estimators seed their members through `random_state`, so it takes precedence over `seed`.
         if "random_state" in params:

@@ -1,4 +1,4 @@
-"""The `sheaf` program: finding it, calling it, and what it says as progress, results and exceptions."""
+"""Runs the `sheaf` executable as a subprocess, and turns its output into progress events, results and exceptions."""
 
 from __future__ import annotations
 
@@ -17,29 +17,29 @@ from pathlib import Path
 from typing import IO, Any
 
 Progress = Callable[[dict[str, Any]], None]
-"""Takes what the program tells while it works: `{"phase": …, "done": …, …}` or `{"note": …}`."""
+"""A callback for progress events, which have the form `{"phase": …, "done": …, …}` or `{"note": …}`."""
 
 
 class SheafError(RuntimeError):
-    """The program refused or failed. The text is what a terminal would show, with the lines of the job file."""
+    """The base class of Sheaf's errors. The message is the one that the `sheaf` command would print."""
 
     exit_code = 1
 
 
 class InvalidJob(SheafError):
-    """The job, a statement or an option is wrong."""
+    """A job, SQL statement or option is invalid."""
 
     exit_code = 2
 
 
 class NotFound(SheafError):
-    """There is no such job, model or file."""
+    """A job, model or file does not exist."""
 
     exit_code = 3
 
 
 class Denied(SheafError):
-    """A cluster or a location does not let us in."""
+    """Access to a cluster or a storage location was denied."""
 
     exit_code = 4
 
@@ -56,8 +56,8 @@ class Cancelled(SheafError):
     exit_code = 6
 
 
-class Broken(SheafError):
-    """The job ran, and broke a limit or check that it declares. `result` is what came of it."""
+class CheckFailedError(SheafError):
+    """A check failed or a metric violated its threshold. `result` holds the job or monitoring result."""
 
     exit_code = 8
 
@@ -66,22 +66,29 @@ class Broken(SheafError):
         self.result = result
 
 
-_KINDS: dict[int, type[SheafError]] = {
-    kind.exit_code: kind for kind in (InvalidJob, NotFound, Denied, Unreachable, Cancelled, Broken)
+Broken = CheckFailedError
+"""The former name of `CheckFailedError`."""
+
+_ERRORS_BY_EXIT_CODE: dict[int, type[SheafError]] = {
+    error_type.exit_code: error_type
+    for error_type in (InvalidJob, NotFound, Denied, Unreachable, Cancelled, CheckFailedError)
 }
 
 
 def program() -> str:
-    """The path of the program: `SHEAF_PROGRAM`, that of this environment, or the first one on `PATH`."""
-    named = os.environ.get("SHEAF_PROGRAM")
-    places = [named] if named else [str(Path(scripts) / "sheaf") for scripts in _scripts()]
-    for place in places:
-        if os.access(place, os.X_OK) and Path(place).is_file():
-            return place
-    found = None if named else shutil.which("sheaf")
+    """Returns the path of the `sheaf` executable.
+
+    This is `SHEAF_PROGRAM` if that is set. Otherwise the Python environment is searched first, and then `PATH`.
+    """
+    configured = os.environ.get("SHEAF_PROGRAM")
+    candidates = [configured] if configured else [str(Path(scripts) / "sheaf") for scripts in _scripts()]
+    for candidate in candidates:
+        if os.access(candidate, os.X_OK) and Path(candidate).is_file():
+            return candidate
+    found = None if configured else shutil.which("sheaf")
     if found is None:
-        looked = named or "the environment's programs and PATH"
-        raise NotFound(f"the sheaf program is not there ({looked}): build it, and name it in SHEAF_PROGRAM")
+        searched = f"at {configured}" if configured else "in the Python environment or on PATH"
+        raise NotFound(f"sheaf executable not found {searched}; install the wheel, or set SHEAF_PROGRAM to its path")
     return found
 
 
@@ -98,14 +105,14 @@ def call(
     write: Callable[[IO[bytes]], None] | None = None,
     read: Callable[[IO[bytes]], Any] | None = None,
     progress: Progress | None = None,
-    remarks: Callable[[str], bool] = bool,
+    is_notice: Callable[[str], bool] = bool,
     rewrite: Callable[[str], str] = str,
 ) -> Any:
-    """Runs the program and gives its standard output: bytes, or what `read` makes of it.
+    """Runs the `sheaf` executable, and returns its standard output as bytes or as parsed by `read`.
 
-    `write` fills standard input while the output is read. What the program says beside its output goes to `progress`
-    or into the exception; what it only remarks goes to `sys.stderr`, as far as `remarks` lets it. `rewrite` edits
-    both kinds of message first.
+    `write` supplies standard input from another thread. Progress events on standard error go to `progress`. If the
+    command fails, the other lines of standard error become the message of the exception. If it succeeds, the lines that
+    `is_notice` accepts are printed to `sys.stderr`. In both cases `rewrite` is applied first.
     """
     full = {**os.environ, **(env or {}), "SHEAF_PROGRESS": "json"}
     process = subprocess.Popen(
@@ -114,24 +121,24 @@ def call(
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         env=full,
-        # Ctrl-C reaches this process alone, which tells the program.
+        # Only Python receives Ctrl-C, and forwards it to the subprocess below.
         start_new_session=True,
     )
     assert process.stdout is not None and process.stderr is not None
-    said: list[str] = []
-    listener = threading.Thread(target=_listen, args=(process.stderr, said, progress), daemon=True)
+    messages: list[str] = []
+    listener = threading.Thread(target=_listen, args=(process.stderr, messages, progress), daemon=True)
     listener.start()
     writer = None
-    trouble: list[BaseException] = []
+    write_errors: list[BaseException] = []
     if write:
-        writer = threading.Thread(target=_write, args=(process.stdin, write, trouble), daemon=True)
+        writer = threading.Thread(target=_write, args=(process.stdin, write, write_errors), daemon=True)
         writer.start()
-    unread: Exception | None = None
+    read_error: Exception | None = None
     try:
         try:
             output = read(process.stdout) if read else process.stdout.read()
-        except Exception as cause:  # The program ended before its output did: it says why.
-            unread = cause
+        except Exception as cause:  # The output may be truncated; the subprocess's own error takes precedence.
+            read_error = cause
         process.stdout.close()
         code = process.wait()
     except BaseException:
@@ -142,31 +149,31 @@ def call(
         writer.join()
     listener.join()
     process.stderr.close()
-    said = rewrite("\n".join(said)).splitlines()
-    text = "\n".join(said).strip()
+    messages = rewrite("\n".join(messages)).splitlines()
+    text = "\n".join(messages).strip()
     if code != 0:
-        kind = _KINDS.get(code, SheafError)
+        error_type = _ERRORS_BY_EXIT_CODE.get(code, SheafError)
         # Routine status lines before the error would hide it.
-        text = "\n".join(itertools.dropwhile(lambda line: not remarks(line), said)).strip() or text
-        error = kind(text.removeprefix("error: ") or f"sheaf {args[0]} ended with {code}")
-        if isinstance(error, Broken) and unread is None:
-            error.result = _object(output)
+        text = "\n".join(itertools.dropwhile(lambda line: not is_notice(line), messages)).strip() or text
+        error = error_type(text.removeprefix("error: ") or f"sheaf {args[0]} exited with code {code}")
+        if isinstance(error, CheckFailedError) and read_error is None:
+            error.result = _parse_json_object(output)
         raise error
-    if trouble:
-        raise trouble[0]
-    if unread is not None:
-        raise unread
-    for line in filter(remarks, said):
+    if write_errors:
+        raise write_errors[0]
+    if read_error is not None:
+        raise read_error
+    for line in filter(is_notice, messages):
         print(line, file=sys.stderr)
     return output
 
 
-def call_json(args: Sequence[str], **more: Any) -> Any:
-    """The same with `-o json`; gives the value."""
-    return json.loads(call([*args, "-o", "json"], **more))
+def call_json(args: Sequence[str], **options: Any) -> Any:
+    """Runs `call` with `-o json`, and returns the parsed output."""
+    return json.loads(call([*args, "-o", "json"], **options))
 
 
-def _object(output: Any) -> dict[str, Any] | None:
+def _parse_json_object(output: Any) -> dict[str, Any] | None:
     try:
         value = json.loads(output)
     except (TypeError, ValueError):
@@ -174,24 +181,24 @@ def _object(output: Any) -> dict[str, Any] | None:
     return value if isinstance(value, dict) else None
 
 
-def _listen(stream: IO[bytes], said: list[str], progress: Progress | None) -> None:
+def _listen(stream: IO[bytes], messages: list[str], progress: Progress | None) -> None:
     for raw in stream:
         line = raw.decode("utf-8", "replace").rstrip("\n")
-        told = _object(line) if line.startswith("{") else None
-        if told is None:
-            said.append(line)
+        event = _parse_json_object(line) if line.startswith("{") else None
+        if event is None:
+            messages.append(line)
         elif progress:
-            progress(told)
+            progress(event)
 
 
-def _write(stream: IO[bytes] | None, write: Callable[[IO[bytes]], None], trouble: list[BaseException]) -> None:
+def _write(stream: IO[bytes] | None, write: Callable[[IO[bytes]], None], write_errors: list[BaseException]) -> None:
     assert stream is not None
     try:
         write(stream)
     except BrokenPipeError:
-        pass  # The program ended before it had read all: its exit code says why.
+        pass  # The subprocess exited before reading all of its input; its exit code reports the cause.
     except BaseException as error:
-        trouble.append(error)
+        write_errors.append(error)
     finally:
         with contextlib.suppress(BrokenPipeError):
             stream.close()

@@ -1,4 +1,4 @@
-"""Questions to data: SQL and profiles."""
+"""Ad-hoc SQL queries and data profiles."""
 
 from __future__ import annotations
 
@@ -10,36 +10,50 @@ from typing import Any
 import pyarrow as pa
 
 from ._cluster import Cluster, session
-from ._frames import is_place, read_stream
-from ._job import _absolute, _folder, discard_frame, keep
+from ._frames import is_location, read_stream
+from ._job import _absolute, _folder, discard_frame, write_frame
 from ._program import call, call_json
-from ._results import Facts
+from ._results import AttributeDict
 
 
 def sql(
     statement: str, /, *, on: Cluster | None = None, params: Mapping[str, Any] | None = None, **tables: Any
 ) -> pa.Table:
-    """Answers a SELECT over frames, files, folders and URLs: `sheaf.sql("SELECT count(*) FROM t", t=frame)`.
+    """Runs a SELECT statement, and returns the result as an Arrow table.
 
-    `params` are bound as `$name`, never spliced.
+    >>> sheaf.sql("SELECT count(*) FROM t", t=frame)
+
+    Parameters
+    ----------
+    statement : str
+        The SQL query.
+    on : Cluster, optional
+        The cluster to run on. The default is the local cluster.
+    params : mapping, optional
+        Values for the `$name` placeholders. They are bound as parameters, never inserted into the SQL text.
+    **tables : DataFrame, path or URL
+        The tables, under the names that the statement uses.
     """
-    place = on or session()
-    names, folders, frames = _places(tables)
-    if frames and not place.is_local:
-        raise ValueError(f"{place!r} cannot read the frame `{frames[0]}`: write it to storage that it reads")
+    cluster = on or session()
+    names, folders, frames = _table_arguments(tables)
+    if frames and not cluster.is_local:
+        raise ValueError(
+            f"{cluster!r} cannot read the frame `{frames[0]}`: write it to storage that the cluster can access"
+        )
     try:
         options = [f"--set={name}={value}" for name, value in (params or {}).items()]
         command = ["sql", statement, "-o", "arrow", *names, *options]
-        return call(command, env=place.env(folders), read=read_stream)
+        return call(command, env=cluster.env(folders), read=read_stream)
     finally:
-        _forget(frames)
+        _discard_frames(frames)
 
 
 class Profile:
-    """What stands in every column. Printed, it is what `sheaf data profile` shows; `facts` is the same for programs."""
+    """The result of `profile`. It prints like `sheaf data profile`, and `details` holds the same data as a dict."""
 
     def __init__(self, facts: dict[str, Any], text: str) -> None:
-        self.facts = Facts(facts)
+        self.details = AttributeDict(facts)
+        self.facts = self.details  # The former name of `details`.
         self._text = text
 
     def __repr__(self) -> str:
@@ -47,12 +61,13 @@ class Profile:
 
 
 def profile(what: Any, *, target: str | None = None, **tables: Any) -> Profile:
-    """Describes every column of a frame, of data by its path, or of a SELECT over `tables`.
+    """Computes summary statistics for every column.
 
-    With a `target` it says what the others tell of it, and warns of those that know the answer.
+    The first argument is a DataFrame, a path, or a SELECT statement over `tables`. With a `target`, the profile also
+    measures how strongly each other column is associated with it, and warns about likely target leakage.
     """
-    frame = None if is_place(what) else keep(what, "profile")
-    names, folders, frames = _places(tables)
+    frame = None if is_location(what) else write_frame(what, "profile")
+    names, folders, frames = _table_arguments(tables)
     try:
         subject = str(frame) if frame else os.fspath(what)
         roots = [f"--allow-root={folder}" for folder in {*folders, *([frame.parent] if frame else [])}]
@@ -60,24 +75,24 @@ def profile(what: Any, *, target: str | None = None, **tables: Any) -> Profile:
         command = ["data", "profile", subject, *names, *options, *roots]
         return Profile(call_json(command), call(command).decode())
     finally:
-        _forget(frames + ([str(frame)] if frame else []))
+        _discard_frames(frames + ([str(frame)] if frame else []))
 
 
-def _places(tables: Mapping[str, Any]) -> tuple[list[str], list[Path], list[str]]:
-    """Options that name tables, folders that they lie in, and files that were made for frames."""
+def _table_arguments(tables: Mapping[str, Any]) -> tuple[list[str], list[Path], list[str]]:
+    """Returns the `--table` options, the directories of the tables, and the temporary files written for DataFrames."""
     options, folders, frames = [], [], []
     for name, table in tables.items():
-        if is_place(table):
-            place = _absolute(os.fspath(table))
+        if is_location(table):
+            location = _absolute(os.fspath(table))
         else:
-            place = str(keep(table, name))
-            frames.append(place)
-        if "://" not in place:
-            folders.append(_folder(place))
-        options.append(f"--table={name}={place}")
+            location = str(write_frame(table, name))
+            frames.append(location)
+        if "://" not in location:
+            folders.append(_folder(location))
+        options.append(f"--table={name}={location}")
     return options, folders, frames
 
 
-def _forget(files: list[str]) -> None:
+def _discard_frames(files: list[str]) -> None:
     for file in files:
         discard_frame(Path(file))

@@ -13,19 +13,23 @@ import pyarrow as pa
 from ._program import SheafError
 
 
-class Facts(dict[str, Any]):
-    """A mapping whose entries are attributes, too: `run.metrics.test.auc`."""
+class AttributeDict(dict[str, Any]):
+    """A dict whose keys can also be read as attributes, as in `run.metrics.test.auc`."""
 
     def __getattr__(self, name: str) -> Any:
         try:
             value = self[name]
         except KeyError:
-            known = ", ".join(self) or "nothing"
-            raise AttributeError(f"there is no `{name}`; there is {known}") from None
-        return Facts(value) if isinstance(value, dict) else value
+            known = ", ".join(self) or "none"
+            raise AttributeError(f"no key `{name}`; available keys: {known}") from None
+        return AttributeDict(value) if isinstance(value, dict) else value
 
     def __dir__(self) -> list[str]:
         return [*super().__dir__(), *self]
+
+
+Facts = AttributeDict
+"""The former name of `AttributeDict`, which existing pickles refer to."""
 
 
 class SavedPage(str):
@@ -44,9 +48,9 @@ def save_page(page: str, path: str | os.PathLike[str] | None) -> str:
 
 
 def trials(result: Mapping[str, Any]) -> pa.Table:
-    """The leaderboard."""
+    """Returns the leaderboard of a hyperparameter search, with one row for each trial."""
     if "tune" not in result:
-        raise SheafError("the job made no search: it has no `tune`, and one learner")
+        raise SheafError("the job ran no hyperparameter search; add a `tune` section or list several learners")
     rows = []
     for trial in result["tune"]["trials"]:
         row = {key: trial[key] for key in ("rank", "trial", "state", "algorithm")} | trial["settings"]
@@ -57,7 +61,7 @@ def trials(result: Mapping[str, Any]) -> pa.Table:
 
 
 def slices(result: Mapping[str, Any]) -> pa.Table:
-    """All slices; the values of a crossing stand with commas, as its columns do."""
+    """Returns the metrics of all slices. For a slice over several columns, names and values are joined by commas."""
     rows = []
     for segment, slicings in result["slices"].items():
         for column, found in slicings.items():
@@ -75,7 +79,7 @@ def _table(rows: list[dict[str, Any]]) -> pa.Table:
 
 
 def _column(values: list[Any]) -> pa.Array:
-    """Values of several types, such as `["sqrt", 0.5]`, become text."""
+    """Builds an Arrow array. Values of mixed types, such as `["sqrt", 0.5]`, are converted to strings."""
     try:
         return pa.array(values)
     except (pa.ArrowInvalid, pa.ArrowTypeError):

@@ -11,7 +11,7 @@ from ._model import Model
 
 
 def takes_prepared_rows(model: Model) -> bool:
-    """Returns whether MLflow passes prepared rows. It passes one frame, which cannot stand for several tables."""
+    """Returns whether MLflow passes prepared rows. It passes one frame, which cannot replace several tables."""
     return len(model._file_tables) != 1 or model._table() is None
 
 

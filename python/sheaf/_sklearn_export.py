@@ -1,4 +1,7 @@
-"""Describes a fitted scikit-learn estimator or pipeline in the form that `crates/records/src/foreign/sklearn.rs` reads."""
+"""Exports a fitted scikit-learn estimator or pipeline as JSON.
+
+The reader is `crates/records/src/foreign/sklearn.rs`.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ _LARGEST_FLOAT32 = float(np.finfo(np.float32).max)
 
 
 def split_pipeline(model: Any) -> tuple[list[Any], Any]:
-    """Returns the transformers and the final estimator of a model. A search stands for its best estimator."""
+    """Returns the transformers and the final estimator of a model. For a search, it uses `best_estimator_`."""
     transformers = []
     while True:
         if isinstance(model, Pipeline):

@@ -30,7 +30,7 @@ _BATCH_ROWS = 1024
 
 
 class UnsupportedStep(Exception):
-    """A part of a pipeline has no description. The message names it."""
+    """A pipeline step cannot be exported. The message names the step."""
 
 
 @dataclass(frozen=True)
@@ -73,7 +73,7 @@ class StepExporter:
     hints: dict[int, InputHints] = field(default_factory=dict)
 
     def apply(self, step: Any, matrix: FeatureMatrix) -> FeatureMatrix:
-        """Returns the columns that a fitted transformer makes of `matrix`."""
+        """Returns the output columns of a fitted transformer that is applied to `matrix`."""
         if step is None or isinstance(step, str):
             return FeatureMatrix([]) if step == "drop" else matrix
         if isinstance(step, Pipeline):
@@ -225,7 +225,7 @@ def _weigh(step: Any, name: str, matrix: FeatureMatrix) -> FeatureMatrix:
 
 
 def _apply_scaler(step: Any, matrix: FeatureMatrix) -> list[FeatureSpec]:
-    """Repeats the scaler's operations in their order, because a tree can tell the last bit of a result."""
+    """Reproduces the scaler's operations in the same order, because a rounding difference can change a tree's path."""
     if getattr(step, "clip", False):
         raise UnsupportedStep(f"{type(step).__name__}(clip=True)")
     count = len(matrix.features)

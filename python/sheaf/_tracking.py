@@ -57,7 +57,7 @@ class TrackingServer:
         return found
 
     def create_if_absent(self, route: str, name: str) -> None:
-        """Creates a named object. Another client, or an attempt whose answer was lost, may have created it already."""
+        """Creates a named object. Another client, or an attempt whose response was lost, may have created it."""
         try:
             self.call("POST", route, name=name)
         except SheafError as error:
@@ -76,10 +76,10 @@ class TrackingServer:
         _check_location(found.get("artifact_location") or "")
         return str(found["experiment_id"])
 
-    def put(self, place: str, name: str, content: bytes) -> None:
+    def put(self, location: str, name: str, content: bytes) -> None:
         """Writes an artifact to the location that the server has assigned to a run or model."""
-        _check_location(place)
-        parts = urllib.parse.urlsplit(place)
+        _check_location(location)
+        parts = urllib.parse.urlsplit(location)
         if parts.scheme in ("", "file"):
             file = Path(urllib.request.url2pathname(parts.path)) / name
             file.parent.mkdir(parents=True, exist_ok=True)
@@ -118,9 +118,9 @@ class TrackingServer:
             attempt += 1
 
 
-def _check_location(place: str) -> None:
-    if urllib.parse.urlsplit(place).scheme not in ("", "file", "mlflow-artifacts"):
+def _check_location(location: str) -> None:
+    if urllib.parse.urlsplit(location).scheme not in ("", "file", "mlflow-artifacts"):
         raise SheafError(
-            f"the experiment stores its artifacts at {place}, which only MLflow's own client can write; "
+            f"the experiment stores its artifacts at {location}, which only MLflow's own client can write; "
             "use a new experiment on a server that runs with --serve-artifacts, which is its default"
         )

@@ -1,10 +1,10 @@
-"""Runs in MLflow: parameters, metrics by step, the report and the model, by its REST interface.
+"""Logs a run's parameters, metrics, report and model to an MLflow tracking server, through its REST API.
 
 >>> import sheaf.mlflow
 >>> logged = sheaf.mlflow.log(run, experiment="churn", uri="http://127.0.0.1:5000")
 
-No package of MLflow is needed to log. `mlflow.pyfunc.load_model(logged.model_uri)` gives back a model that scores
-frames, where this package is installed.
+Logging does not require the `mlflow` package. To score DataFrames with the logged model, call
+`mlflow.pyfunc.load_model(logged.model_uri)` in an environment where Sheaf is installed.
 """
 
 from __future__ import annotations
@@ -29,25 +29,29 @@ from ._program import SheafError, call
 from ._signature import infer_signature, takes_prepared_rows
 from ._tracking import RouteNotFound, TrackingServer
 
-_MOST_PARAMS, _MOST_METRICS, _LONGEST = 100, 1000, 6000
+_MAX_PARAMS_PER_BATCH, _MAX_METRICS_PER_BATCH, _MAX_VALUE_LENGTH = 100, 1000, 6000
 
-_LONGEST_KEY = 240
+_MAX_KEY_LENGTH = 240
 """MLflow allows 250 characters. The rest is left for a suffix that makes a key unique."""
 
-_SPELLED = {"@": "_at_", "<=": "le_", ">=": "ge_", "<": "lt_", ">": "gt_", "=": "_eq_", "%": "pct", "+": "_plus"}
+_SYMBOL_NAMES = {"@": "_at_", "<=": "le_", ">=": "ge_", "<": "lt_", ">": "gt_", "=": "_eq_", "%": "pct", "+": "_plus"}
 """Replacements for symbols that MLflow does not allow in keys. All others become an underscore."""
 
 
 @dataclass(frozen=True)
-class Logged:
-    """Where a run stands in MLflow."""
+class LoggedRun:
+    """A run that has been logged to MLflow."""
 
     run_id: str
-    """Its id there."""
+    """The ID of the run in MLflow."""
     url: str
-    """Its page."""
+    """The URL of the run in the MLflow UI."""
     model_uri: str | None
-    """What `mlflow.pyfunc.load_model` takes."""
+    """The URI to pass to `mlflow.pyfunc.load_model`, or `None` if no model was logged."""
+
+
+Logged = LoggedRun
+"""The former name of `LoggedRun`."""
 
 
 def log(
@@ -59,26 +63,39 @@ def log(
     model: bool = True,
     register: str | None = None,
     signature: bool = True,
-) -> Logged:
-    """Writes a run that has ended into an experiment of MLflow, which is made if it is not there.
+) -> LoggedRun:
+    """Logs a finished run to an MLflow experiment, which is created if it does not exist.
 
-    `uri` is the tracking server (`MLFLOW_TRACKING_URI`), `experiment` its experiment (`MLFLOW_EXPERIMENT_NAME`, or the
-    job's name), `name` what the run is called there. `model=False` leaves the model out; `register` makes it a version
-    of a registered model. `signature=False` omits the column types, which MLflow enforces when it scores.
+    Parameters
+    ----------
+    run : Run
+        The result of `Job.run`.
+    experiment : str, optional
+        The name of the experiment. The default is `MLFLOW_EXPERIMENT_NAME`, or else the name of the job.
+    name : str, optional
+        The name of the run in MLflow. The default is the name of the job.
+    uri : str, optional
+        The URL of the tracking server. The default is `MLFLOW_TRACKING_URI`.
+    model : bool, default=True
+        Whether to log the model.
+    register : str, optional
+        The name of a registered model in MLflow, to which the model is added as a new version.
+    signature : bool, default=True
+        Whether to log the column types, which MLflow enforces when it scores.
     """
     server = TrackingServer(uri or os.environ.get("MLFLOW_TRACKING_URI") or "")
     result = run.result
-    began = _began(result)
+    start_time = _start_time(result)
     if register and not (model and result.get("model")):
         raise ValueError(f"there is no model to register as `{register}`: the run has none, or model=False was passed")
 
-    # Whatever can fail without the server comes first, so that it leaves no failed run behind.
+    # Do all local work before creating the run, so that a local error does not leave a failed run on the server.
     record = run.model.record if result.get("model") else {}
     report = run.report().encode()
     files = _model_files(run.model) if model and record else None
-    described = {"signature": infer_signature(run.model)} if files and signature else {}
+    mlmodel = {"signature": infer_signature(run.model)} if files and signature else {}
     experiment = experiment or os.environ.get("MLFLOW_EXPERIMENT_NAME") or str(result["name"])
-    place = server.experiment(experiment)
+    experiment_id = server.experiment(experiment)
     tags = {
         "mlflow.source.type": "JOB",
         "mlflow.source.name": "sheaf",
@@ -86,37 +103,43 @@ def log(
         "sheaf.data": result.get("data"),
     }
     tags["sheaf.model"] = (result.get("model") or {}).get("sha256")
-    made = server.call(
+    created = server.call(
         "POST",
         "runs/create",
-        experiment_id=place,
+        experiment_id=experiment_id,
         run_name=name or str(result["name"]),
-        start_time=began,
+        start_time=start_time,
         tags=[{"key": key, "value": str(value)} for key, value in tags.items() if value],
     )["run"]["info"]
-    run_id, folder = made["run_id"], made["artifact_uri"]
-    ended = began + int(sum(phase["seconds"] for phase in result.get("phases") or []) * 1000)
+    run_id, folder = created["run_id"], created["artifact_uri"]
+    end_time = start_time + int(sum(phase["seconds"] for phase in result.get("phases") or []) * 1000)
     try:
         settings, steps = dict(_params(record, result)), list(_metrics(result))
-        params = [{"key": valid, "value": settings[key][:_LONGEST]} for key, valid in _valid_keys(settings).items()]
-        for first in range(0, len(params), _MOST_PARAMS):
-            server.call("POST", "runs/log-batch", run_id=run_id, params=params[first : first + _MOST_PARAMS])
+        params = [
+            {"key": valid, "value": settings[key][:_MAX_VALUE_LENGTH]} for key, valid in _valid_keys(settings).items()
+        ]
+        for first in range(0, len(params), _MAX_PARAMS_PER_BATCH):
+            server.call("POST", "runs/log-batch", run_id=run_id, params=params[first : first + _MAX_PARAMS_PER_BATCH])
         keys = _valid_keys(key for key, _, _ in steps)
-        metrics = [{"key": keys[key], "value": value, "step": step, "timestamp": ended} for key, value, step in steps]
-        for first in range(0, len(metrics), _MOST_METRICS):
-            server.call("POST", "runs/log-batch", run_id=run_id, metrics=metrics[first : first + _MOST_METRICS])
+        metrics = [
+            {"key": keys[key], "value": value, "step": step, "timestamp": end_time} for key, value, step in steps
+        ]
+        for first in range(0, len(metrics), _MAX_METRICS_PER_BATCH):
+            server.call(
+                "POST", "runs/log-batch", run_id=run_id, metrics=metrics[first : first + _MAX_METRICS_PER_BATCH]
+            )
         server.put(folder, "report.html", report)
-        kept = None
+        model_uri = None
         if files:
-            kept = _log_model(server, made, files, described | {"model_uuid": record["sha256"][:32]}, register)
+            model_uri = _log_model(server, created, files, mlmodel | {"model_uuid": record["sha256"][:32]}, register)
     except BaseException:
         # If the server is down this fails too, and the first error is the one to report.
         with contextlib.suppress(SheafError):
             server.call("POST", "runs/update", run_id=run_id, status="FAILED", end_time=int(time.time() * 1000))
         raise
     status = "FINISHED" if result.get("state") == "succeeded" else "FAILED"
-    server.call("POST", "runs/update", run_id=run_id, status=status, end_time=ended)
-    return Logged(run_id, f"{server.uri}/#/experiments/{place}/runs/{run_id}", kept)
+    server.call("POST", "runs/update", run_id=run_id, status=status, end_time=end_time)
+    return LoggedRun(run_id, f"{server.uri}/#/experiments/{experiment_id}/runs/{run_id}", model_uri)
 
 
 def _valid_keys(keys: Iterable[str]) -> dict[str, str]:
@@ -125,7 +148,7 @@ def _valid_keys(keys: Iterable[str]) -> dict[str, str]:
     def sanitize(key: str) -> str:
         # MLflow also rejects keys that are not normalized paths.
         slash = "/" if posixpath.normpath(key) == key else ""
-        return re.sub(rf"[<>]=|[^\w.: {slash}-]", lambda found: _SPELLED.get(found[0], "_"), key)[:_LONGEST_KEY]
+        return re.sub(rf"[<>]=|[^\w.: {slash}-]", lambda found: _SYMBOL_NAMES.get(found[0], "_"), key)[:_MAX_KEY_LENGTH]
 
     wanted = {key: sanitize(key) for key in keys}
     # Keys that are valid keep their names.
@@ -139,8 +162,8 @@ def _valid_keys(keys: Iterable[str]) -> dict[str, str]:
     return valid
 
 
-def _began(result: Mapping[str, Any]) -> int:
-    """When the job began, in milliseconds since 1970: its `$now`, to the second."""
+def _start_time(result: Mapping[str, Any]) -> int:
+    """Returns the job's start time (its `$now` parameter, truncated to seconds) in milliseconds since the epoch."""
     now = ((result.get("params") or {}).get("now") or {}).get("timestamp")
     if not now:
         return int(time.time() * 1000)
@@ -149,7 +172,7 @@ def _began(result: Mapping[str, Any]) -> int:
 
 
 def _params(record: Mapping[str, Any], result: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """What the job was trained with, as `train.l2` and `split.test`; `params` of the job file by their names."""
+    """Yields the job's settings under keys such as `train.l2` and `split.test`, and its parameters as `params.NAME`."""
     job = record.get("job") or {}
     train = job.get("train") or {}
     if train:
@@ -175,11 +198,11 @@ def _flat(path: str, value: Any) -> Iterator[tuple[str, str]]:
 
 
 def _metrics(result: Mapping[str, Any]) -> Iterator[tuple[str, float, int]]:
-    """Metrics by segment, and what training tells of each step."""
-    for segment, metrics in (result.get("metrics") or {}).items():
+    """Yields the key, value and step of each data split's metrics and of the training history."""
+    for split, metrics in (result.get("metrics") or {}).items():
         for key, value in metrics.items():
             if value is not None:
-                yield f"{segment}.{key}", float(value), 0
+                yield f"{split}.{key}", float(value), 0
     for key, values in (result.get("training") or {}).items():
         if isinstance(values, list) and all(isinstance(value, (int, float)) for value in values):
             for step, value in enumerate(values):
@@ -190,7 +213,7 @@ def _model_files(model: Model) -> dict[str, bytes]:
     """Returns the model and the description of its environment, by file name."""
     python = platform.python_version()
     environment = {"python": python, "build_dependencies": ["pip"], "dependencies": ["-r requirements.txt"]}
-    # The wheel has the version of its program. The distribution named `sheaf` on PyPI is another project.
+    # The wheel and the executable share a version. The distribution named `sheaf` on PyPI is another project.
     version = call(["--version"]).decode().split()[1]
     return {
         "model.sheaf": model._exported(),
@@ -209,15 +232,15 @@ def _log_model(
     """Uploads a model so that MLflow lists and loads it. `entries` are added to its MLmodel file."""
     experiment, run_id, folder = run["experiment_id"], run["run_id"], run["artifact_uri"]
     try:
-        made = server.call("POST", "logged-models", experiment_id=experiment, name="model", source_run_id=run_id)
-        info = made["model"]["info"]
-        model_id, place, uri = info["model_id"], info["artifact_uri"], f"models:/{info['model_id']}"
-    except RouteNotFound:  # Before version 3 a model is a folder of its run.
-        model_id, place, uri = None, f"{folder}/model", f"runs:/{run_id}/model"
+        created = server.call("POST", "logged-models", experiment_id=experiment, name="model", source_run_id=run_id)
+        info = created["model"]["info"]
+        model_id, location, uri = info["model_id"], info["artifact_uri"], f"models:/{info['model_id']}"
+    except RouteNotFound:  # Before MLflow 3, a model is a directory in the artifacts of its run.
+        model_id, location, uri = None, f"{folder}/model", f"runs:/{run_id}/model"
     for name, content in files.items():
-        server.put(place, name, content)
-    described = {
-        "artifact_path": place if model_id else "model",
+        server.put(location, name, content)
+    mlmodel = {
+        "artifact_path": location if model_id else "model",
         "flavors": {
             "python_function": {
                 "loader_module": "sheaf.mlflow",
@@ -232,33 +255,38 @@ def _log_model(
         **entries,
     }
     # JSON is YAML.
-    server.put(place, "MLmodel", json.dumps(described, indent=2).encode())
+    server.put(location, "MLmodel", json.dumps(mlmodel, indent=2).encode())
     if model_id:
         server.call("PATCH", f"logged-models/{model_id}", model_id=model_id, status="LOGGED_MODEL_READY")
         server.call("POST", "runs/outputs", run_id=run_id, models=[{"model_id": model_id, "step": 0}])
     else:
-        server.call("POST", "runs/log-model", run_id=run_id, model_json=json.dumps(described))
+        server.call("POST", "runs/log-model", run_id=run_id, model_json=json.dumps(mlmodel))
     if register:
         server.create_if_absent("registered-models/create", register)
-        of = {"model_id": model_id} if model_id else {}
+        model_fields = {"model_id": model_id} if model_id else {}
         server.call(
-            "POST", "model-versions/create", name=register, source=uri if model_id else place, run_id=run_id, **of
+            "POST",
+            "model-versions/create",
+            name=register,
+            source=uri if model_id else location,
+            run_id=run_id,
+            **model_fields,
         )
     return uri
 
 
-class _Loaded:
-    """A model as MLflow calls it."""
+class _PyfuncModel:
+    """The wrapper that MLflow's `pyfunc` flavor calls."""
 
     def __init__(self, file: str) -> None:
         self._model = EmbeddedModel(Path(file).read_bytes())
         self._is_prepared = takes_prepared_rows(self._model)
 
     def predict(self, model_input: Any, params: dict[str, Any] | None = None) -> Any:
-        """Scores a frame: rows of the model's table, or prepared ones where it has several tables."""
+        """Scores rows of the model's input table, or prepared rows if the model reads several tables."""
         return self._model.predict(model_input, prepared=self._is_prepared)
 
 
-def _load_pyfunc(path: str) -> _Loaded:
-    """What `mlflow.pyfunc.load_model` calls."""
-    return _Loaded(path)
+def _load_pyfunc(path: str) -> _PyfuncModel:
+    """Loads a logged model. `mlflow.pyfunc.load_model` calls this function by name."""
+    return _PyfuncModel(path)

@@ -183,7 +183,7 @@ class Groups(Case):
 
     def test_a_broken_limit_names_its_slice_and_nothing_is_published(self):
         limits = {"test.auc[region]": {"min": 0.99}, "test.disparate_impact[sex]": {"min": 0.99}}
-        with self.assertRaisesRegex(sheaf.Broken, r"(?s)test.auc\[region=north\].*disparate_impact\[sex\]"):
+        with self.assertRaisesRegex(sheaf.CheckFailedError, r"(?s)test.auc\[region=north\].*disparate_impact\[sex\]"):
             run(evaluate={"fairness": "sex", "limits": limits}, publish={"model": "unfair"})
         with self.assertRaises(sheaf.NotFound):
             _ = sheaf.model("unfair").record
@@ -197,7 +197,7 @@ class Groups(Case):
         )
         first = gated.run(quiet=True)
         self.assertIn("no model loans@production yet", " ".join(first.result.warnings))
-        with self.assertRaisesRegex(sheaf.Broken, "by loans@1") as worse:
+        with self.assertRaisesRegex(sheaf.CheckFailedError, "by loans@1") as worse:
             gated.run({"features": [{"drop": "debt"}]}, quiet=True)
         self.assertEqual(worse.exception.run.result.limits[0]["min"], first.metrics.test.auc)
         self.assertLess(worse.exception.run.result.baselines.production.differences.auc.interval[1], 0)
@@ -214,7 +214,7 @@ class Groups(Case):
         north, odds = told["test.auc[region=north]"], told["test.equalized_odds[sex]"]
         self.assertAlmostEqual(north["min"], north["value"] - 0.01)
         self.assertAlmostEqual(odds["max"], first.result.fairness.test["sex"]["equalized_odds"] + 0.02)
-        with self.assertRaisesRegex(sheaf.Broken, r"test.auc\[region=north\].*by held@1"):
+        with self.assertRaisesRegex(sheaf.CheckFailedError, r"test.auc\[region=north\].*by held@1"):
             run(features=[{"drop": "debt"}], evaluate={"slices": "region", "fairness": "sex", "limits": limits})
 
     def test_small_slices_are_not_held_to_a_limit(self):

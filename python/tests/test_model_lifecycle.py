@@ -39,10 +39,10 @@ class Lifecycle(Case):
     def test_promote_and_roll_back(self) -> None:
         first, second, third = (run.model for run in self.runs)
         for model in (first, second, third):
-            self.assertEqual(model.promote(why="--reviewed").reference, model.reference)
+            self.assertEqual(model.promote(reason="--reviewed").reference, model.reference)
         production = sheaf.model("rents@production")
         self.assertEqual(production.record["version"], 3)
-        self.assertEqual(production.rollback(why="too low").reference, "rents@2")
+        self.assertEqual(production.rollback(reason="too low").reference, "rents@2")
         self.assertEqual(production.record["version"], 2)
         self.assertEqual(first.rollback().reference, "rents@1")
         self.assertEqual([change["version"] for change in first.history()], [1, 2, 3, 2, 1])
@@ -71,7 +71,7 @@ class Lifecycle(Case):
         errors = np.polyval(np.polyfit(rents(1).area, rents(1).rent, 1), new.area) - new.rent
         self.assertAlmostEqual(seen.metrics.test.rmse, np.sqrt(np.mean(errors**2)), places=4)
         shifted = rents(4, shift=15)
-        with self.assertRaisesRegex(sheaf.Broken, "area") as caught:
+        with self.assertRaisesRegex(sheaf.CheckFailedError, "area") as caught:
             model.monitor(flats=shifted)
         distance = stats.ks_2samp(rents(1).area, shifted.area).statistic
         self.assertAlmostEqual(caught.exception.result.monitor.figures.area.ks, distance, places=6)

@@ -20,7 +20,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 import sheaf
-from sheaf import _cluster, _yaml
+import sheaf.mlflow
+from sheaf import _cluster, _results, _yaml, estimators
 from sheaf._program import call, call_json
 
 ROWS = 400
@@ -83,7 +84,7 @@ class Jobs(Case):
         page = run.report("report.html")
         self.assertTrue(page.startswith("<!doctype html>") and "returns" in page, page[:200])
         self.assertIn("srcdoc", run._repr_html_() or "")
-        with self.assertRaisesRegex(AttributeError, "there is no `auk`; there is"):
+        with self.assertRaisesRegex(AttributeError, "no key `auk`; available keys:"):
             _ = run.metrics.test.auk
 
     def test_rows_come_before_models(self) -> None:
@@ -94,7 +95,7 @@ class Jobs(Case):
         self.assertIn("segment", job.features(limit=5).column_names)
         plan = job.plan()
         self.assertIn("log_amount", str(plan))
-        self.assertTrue(plan.facts)
+        self.assertTrue(plan.details)
 
     def test_settings_change_for_a_run_alone(self) -> None:
         returns(orders()).save("changed.yaml")
@@ -110,13 +111,13 @@ class Jobs(Case):
         self.assertRegex(text, r"--> sheaf\.Job\(train=\.\.\.\)\n")
         job = returns(orders())
         job._sections["evaluate"] = {"limits": {"test.auc": {"min": 0.9999}}}
-        with self.assertRaises(sheaf.Broken) as broken:
+        with self.assertRaises(sheaf.CheckFailedError) as broken:
             job.run()
         self.assertFalse(broken.exception.result["limits"][0]["passed"])
 
     def test_a_frame_that_none_can_read_is_refused(self) -> None:
         twice = pd.DataFrame([[1, 2]], columns=["a", "a"])
-        with self.assertRaisesRegex(ValueError, "several columns called 'a'"):
+        with self.assertRaisesRegex(ValueError, "duplicate column names: 'a'"):
             sheaf.sql("SELECT * FROM t", t=twice)
         with self.assertRaisesRegex(TypeError, "frame or a 2-D array"):
             sheaf.sql("SELECT * FROM t", t=np.zeros(3))
@@ -183,7 +184,7 @@ class Questions(Case):
 
     def test_a_profile(self) -> None:
         found = sheaf.profile(orders(), target="returned")
-        self.assertEqual(found.facts.rows, ROWS)
+        self.assertEqual(found.details.rows, ROWS)
         self.assertIn("country", str(found))
 
     def test_a_cluster_that_was_killed_is_followed_by_another(self) -> None:
@@ -205,6 +206,48 @@ class Questions(Case):
             os.kill(python.pid, signal.SIGKILL)
             python.wait()
         until(lambda: not _runs(cluster), "the cluster to end with the Python that started it")
+
+
+class FormerNames(unittest.TestCase):
+    """Names from earlier releases keep working as aliases."""
+
+    def test_classes(self) -> None:
+        self.assertIs(sheaf.Broken, sheaf.CheckFailedError)
+        self.assertIs(sheaf.mlflow.Logged, sheaf.mlflow.LoggedRun)
+        self.assertIs(_results.Facts, _results.AttributeDict)
+
+    def test_attributes(self) -> None:
+        for result_type in (sheaf.Plan, sheaf.Profile, sheaf.Comparison):
+            result = result_type({"rows": 3}, "")
+            self.assertEqual(result.details, {"rows": 3})
+            self.assertIs(result.facts, result.details)
+        for estimator, expected in ((estimators.RandomForestClassifier(), True), (estimators.KMeans(), False)):
+            self.assertEqual((estimator.has_task_parameter, estimator.says_task), (expected, expected))
+
+    def test_close_and_forget_delete_temporary_files(self) -> None:
+        self.addCleanup(_cluster.session().close)
+        job = sheaf.Job(tables={"t": {"a": [1]}})
+        for close in (job.close, job.forget):
+            file = Path(_read_yaml(job.to_yaml())["tables"]["t"])
+            self.assertTrue(file.exists())
+            close()
+            self.assertFalse(file.exists())
+
+    def test_store_and_place(self) -> None:
+        self.assertEqual(sheaf.Model("m@1", store="a").store, "a")
+        self.assertEqual(sheaf.Model("m@1", place="a").store, "a")
+        with self.assertRaisesRegex(TypeError, "pass only `store`"):
+            sheaf.Model("m@1", "a", store="b")
+
+    def test_reason_and_why(self) -> None:
+        model = sheaf.Model("m@1")
+        with mock.patch("sheaf._model.call_json", return_value={"name": "m", "version": 1}) as command:
+            for method in (model.promote, model.rollback):
+                for keyword in ("reason", "why"):
+                    method(**{keyword: "reviewed"})
+                    self.assertIn("--why=reviewed", command.call_args.args[0])
+                with self.assertRaisesRegex(TypeError, "pass only `reason`"):
+                    method(reason="a", why="b")
 
 
 class Texts(unittest.TestCase):
