@@ -1,4 +1,4 @@
-# Is a breast mass malignant? Logistic regression on 569 real cases (README.md: source and licence).
+# Classifies 569 real breast masses with logistic regression. README.md gives the source and license of the data.
 #
 #   sheaf run job.yaml
 version: 1

@@ -1,8 +1,8 @@
-# Which card transactions are fraud? A logistic regression on half a year of invented transactions.
+# Detects fraud in six months of synthetic card transactions with logistic regression.
 #
-#   sheaf demo card-fraud                          makes the data and runs this job, in one command
+#   sheaf demo card-fraud                          generates the data and runs this job
 #
-# or step by step, in this folder:
+# or step by step, in this directory:
 #
 #   sheaf data generate card-fraud --rows 1000000 --seed 7 --out data/transactions
 #   sheaf run job.yaml
@@ -10,7 +10,7 @@ version: 1
 name: card-fraud
 seed: 7
 params:
-  data: data                     # another folder: --set data=PATH
+  data: data                     # override with --set data=PATH
 tables:
   transactions: $data/transactions/
 prepare: |
@@ -18,9 +18,9 @@ prepare: |
   FROM transactions
 columns:
   target: is_fraud
-  key: transaction_id            # decides which rows are test rows, and comes back with each prediction
+  key: transaction_id            # determines the train/test split, and is written with each prediction
   time: at
-  categorical: merchant_id       # a code, not a quantity
+  categorical: merchant_id       # an integer id that is treated as a category
   ignore: card_id
 checks:
   - {not_null: [transaction_id, at, amount, is_fraud]}

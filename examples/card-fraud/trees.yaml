@@ -1,5 +1,5 @@
-# The same question as job.yaml, asked of boosted trees: no imputing, no scaling, no one-hot. Missing values and
-# categories go in as they are.
+# Solves the problem of job.yaml with gradient-boosted trees. They need no imputation, scaling or one-hot encoding,
+# because they handle missing values and categorical features natively.
 #
 #   sheaf data generate card-fraud --rows 1000000 --seed 7 --out data/transactions
 #   sheaf run trees.yaml
@@ -7,7 +7,7 @@ version: 1
 name: card-fraud-trees
 seed: 7
 params:
-  data: data                     # another folder: --set data=PATH
+  data: data                     # override with --set data=PATH
 tables:
   transactions: $data/transactions/
 prepare: |
@@ -17,7 +17,7 @@ columns:
   target: is_fraud
   key: transaction_id
   time: at
-  categorical: merchant_id       # a code, not a quantity
+  categorical: merchant_id       # an integer id that is treated as a category
   ignore: card_id
 checks:
   - {not_null: [transaction_id, at, amount, is_fraud]}
@@ -31,7 +31,7 @@ train:
   objective: binary
   trees: 300
   learning_rate: 0.05
-  early_stopping: {rounds: 30}   # the validation rows say when to stop; the best number of trees is kept
+  early_stopping: {rounds: 30}   # stops on the validation loss, and keeps the best number of trees
 evaluate:
   metrics: [pr_auc, auc, log_loss]
   limits:

@@ -1,4 +1,4 @@
-# The best model for what fraud costs: a search over boosted trees, a threshold by money, and a look at whom it works for.
+# Tunes the hyperparameters of boosted trees, selects the threshold that saves the most money, and checks fairness.
 #
 #   sheaf data generate card-fraud --rows 1000000 --seed 7 --out data/transactions
 #   sheaf run tuned.yaml --report report.html
@@ -6,8 +6,8 @@ version: 1
 name: card-fraud-tuned
 seed: 7
 params:
-  data: data                     # another folder: --set data=PATH
-  review: 5                      # what it costs to look at an alarm
+  data: data                     # override with --set data=PATH
+  review: 5                      # the cost of reviewing one flagged transaction
 tables:
   transactions: $data/transactions/
 prepare: |

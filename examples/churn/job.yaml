@@ -1,21 +1,21 @@
-# Which subscribers leave within a month? What happened to them stands in five tables of events; each row knows only what was known on its day.
+# Predicts which subscribers cancel within a month, with point-in-time features from five event tables.
 #
-#   sheaf demo churn                               makes the data and runs this job, in one command
-#   sheaf run job.yaml --set leak=true             forgets a condition, and is told so
+#   sheaf demo churn                               generates the data and runs this job
+#   sheaf run job.yaml --set leak=true             omits a join condition, so that the leakage check fails
 version: 1
 name: churn
 seed: 7
 params:
-  data: data                     # another folder: --set data=PATH
+  data: data                     # override with --set data=PATH
   leak: false
-tables:                          # `time`: when a row was known
+tables:                          # `time` names the column that gives the time at which a row became known
   customer_months: {path: $data/customer_months/, time: as_of}
   sessions: {path: $data/sessions/, time: at}
   payments: {path: $data/payments/, time: paid_on}
   tickets: {path: $data/tickets/, time: opened}
   deliveries: {path: $data/deliveries/, time: arrived}
   messages: {path: $data/messages/, time: sent}
-  complaints:                    # the worst ticket of ninety days, in SQL of one's own
+  complaints:                    # a view: the most severe ticket of the last 90 days
     sql: |
       SELECT m.customer_id, m.as_of, max(t.severity) AS worst_ticket
       FROM customer_months AS m
@@ -40,8 +40,8 @@ prepare: |
 columns: {key: [customer_id, as_of], time: as_of, target: churned}
 checks:
   - {unique: [customer_id, as_of]}
-  - no_look_ahead                # this one runs by itself as well, since tables have a `time`
-split: {by: time, test: 60d, gap: 30d}   # the target looks thirty days ahead, and so the gap
+  - no_look_ahead                # the leakage check; it also runs by default when tables have a `time`
+split: {by: time, test: 60d, gap: 30d}   # the gap is needed because the target looks 30 days ahead
 features:
   - impute: {columns: "*", strategy: median}
   - standardize: "*"

@@ -1,8 +1,8 @@
-# Who clicks on an advertisement? Logistic regression on 13 counts and 26 hashed categories of up to millions of values.
+# Predicts ad clicks with logistic regression on 13 counts and 26 hashed high-cardinality categorical features.
 #
-#   sheaf demo click-logs                          makes the data and runs this job, in one command
+#   sheaf demo click-logs                          generates the data and runs this job
 #
-# or step by step, in this folder:
+# or step by step, in this directory:
 #
 #   sheaf data generate click-logs --rows 500000 --seed 7 --out data/impressions
 #   sheaf run job.yaml
@@ -10,7 +10,7 @@ version: 1
 name: click-logs
 seed: 7
 params:
-  data: data                     # another folder: --set data=PATH
+  data: data                     # override with --set data=PATH
 tables:
   impressions: $data/impressions/
 columns:
@@ -22,7 +22,7 @@ checks:
 split: {by: random, test: 0.1}
 features:
   - impute: {columns: i*, strategy: median, indicator: true}
-  - sql:                         # counts with heavy tails
+  - sql:                         # log-transforms the heavy-tailed counts
       i1: ln(1 + i1)
       i2: ln(1 + i2)
       i3: ln(1 + i3)

@@ -1,16 +1,16 @@
-# How much does a bakery sell of each product on a day? Lags and rolling means over days on which some shops were closed.
+# Forecasts daily bakery sales with time-based lags and rolling means, which allow for days without data.
 #
-#   sheaf demo demand                              makes the data and runs this job, in one command
-#   sheaf run job.yaml --set leak=true             takes a mean of the days around, and is told so
+#   sheaf demo demand                              generates the data and runs this job
+#   sheaf run job.yaml --set leak=true             uses a centered moving average, so that the leakage check fails
 version: 1
 name: demand
 seed: 7
 params:
-  data: data                     # another folder: --set data=PATH
+  data: data                     # override with --set data=PATH
   leak: false
 tables:
   sales: {path: $data/, time: day}
-  levels:                        # what a product usually sells, in SQL of one's own
+  levels:                        # a view: each product's usual daily sales
     sql: |
       SELECT shop_id, product_id, day, CASE WHEN $leak THEN around ELSE before END AS usual
       FROM (
@@ -21,7 +21,7 @@ tables:
             RANGE BETWEEN INTERVAL '14 days' PRECEDING AND INTERVAL '14 days' FOLLOWING) AS around
         FROM sales
       )
-history:                         # of the table itself: no row sees its own day
+history:                         # features from earlier rows of the same table, excluding the row's own day
   rows: sales
   by: [shop_id, product_id]
   windows: [7d, 28d]
@@ -34,7 +34,7 @@ columns: {key: [shop_id, product_id, day], time: day, target: units, categorical
 checks:
   - {unique: [shop_id, product_id, day]}
   - {range: {columns: units, min: 0}}
-split: {by: time, test: 28d, folds: 3}   # the last four weeks, and before them three times four weeks
+split: {by: time, test: 28d, folds: 3}   # tests on the last four weeks, and backtests on three earlier periods
 features:
   - impute: {columns: "*", strategy: median}
   - standardize: "*"

@@ -1,8 +1,8 @@
-# Who will be diagnosed with diabetes within five years? A logistic regression on invented patients, over five tables.
+# Predicts a diabetes diagnosis within five years, with logistic regression on five tables of synthetic patients.
 #
-#   sheaf demo diabetes-risk                       makes the data and runs this job, in one command
+#   sheaf demo diabetes-risk                       generates the data and runs this job
 #
-# or step by step, in this folder:
+# or step by step, in this directory:
 #
 #   sheaf data generate diabetes-risk --rows 50000 --seed 7 --out data
 #   sheaf run job.yaml
@@ -10,15 +10,15 @@ version: 1
 name: diabetes-risk
 seed: 7
 params:
-  data: data                     # another folder: --set data=PATH
-  as_of: 2021-01-01              # what was known before this day says what happens after it
+  data: data                     # override with --set data=PATH
+  as_of: 2021-01-01              # features use data before this date, and the target uses data from it onward
 tables:
   patients: $data/patients/      # CSV; all others are Parquet
   visits: $data/visits/
   lab_results: $data/lab_results/
   medications: $data/medications/
   diagnoses: $data/diagnoses/
-  latest_labs:                   # the latest value of each test, a column for each
+  latest_labs:                   # the latest result of each lab test, one column per test
     sql: |
       SELECT
         patient_id,
@@ -35,7 +35,7 @@ tables:
       ) AS ordered
       WHERE nth = 1
       GROUP BY patient_id
-  visit_history:                 # three years of visits in a row
+  visit_history:                 # one row per patient that summarizes three years of visits
     sql: |
       SELECT
         patient_id,
@@ -48,7 +48,7 @@ tables:
       FROM visits
       WHERE at >= $as_of - INTERVAL '3 years' AND at < $as_of
       GROUP BY patient_id
-  drugs_now:                     # what is taken on that day
+  drugs_now:                     # the medications that each patient takes on the as_of date
     sql: |
       SELECT
         patient_id,
@@ -86,7 +86,7 @@ prepare: |
   )
 columns:
   target: diabetes
-  key: patient_id                # decides which patients are test patients, and comes back with each prediction
+  key: patient_id                # determines the train/test split, and is written with each prediction
 checks:
   - {not_null: [patient_id, age, diabetes]}
   - {unique: patient_id}
@@ -115,7 +115,7 @@ evaluate:
   limits:
     test.auc: {min: 0.7}
 publish: {model: diabetes-risk, alias: candidate}
-predict:                         # whom to invite: those above forty
+predict:                         # scores the patients aged 40 or older
   where: age >= 40
   keep: [age, sex, region]
   to: scored/

@@ -1,4 +1,4 @@
-# How far does diabetes progress in a year? Least squares on 442 real patients (README.md: source).
+# Predicts diabetes progression in 442 real patients with linear regression. README.md gives the source of the data.
 #
 #   sheaf run job.yaml
 version: 1
@@ -14,7 +14,7 @@ prepare: |
 columns:
   target: progression
   key: patient
-  ignore: sex                    # a code, 1 or 2; the flag above stands for it
+  ignore: sex                    # coded as 1 or 2; replaced by the boolean second_sex
 checks:
   - {not_null: [patient, progression]}
   - {unique: patient}

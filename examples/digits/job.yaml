@@ -1,4 +1,4 @@
-# Which digit is it? Boosted trees of ten classes over 8 × 8 images (README.md: source).
+# Classifies images of handwritten digits with gradient-boosted trees. README.md gives the source of the data.
 #
 #   sheaf run job.yaml
 version: 1

@@ -1,4 +1,4 @@
-# Which digit is it? A neural network over 8 × 8 images (README.md: source).
+# Classifies images of handwritten digits with a neural network. README.md gives the source of the data.
 #
 #   sheaf run network.yaml
 version: 1

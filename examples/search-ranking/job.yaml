@@ -1,8 +1,8 @@
-# Which of the documents that a search found belong on top? LambdaMART on invented queries to a shop's search.
+# Ranks the results of synthetic search queries with LambdaMART.
 #
-#   sheaf demo search-ranking                      makes the data and runs this job, in one command
+#   sheaf demo search-ranking                      generates the data and runs this job
 #
-# or step by step, in this folder:
+# or step by step, in this directory:
 #
 #   sheaf data generate search-ranking --rows 5000 --seed 7 --out data/results
 #   sheaf run job.yaml
@@ -10,12 +10,12 @@ version: 1
 name: search-ranking
 seed: 7
 params:
-  data: data                     # another folder: --set data=PATH
+  data: data                     # override with --set data=PATH
 tables:
   results: $data/results/
 columns:
   target: relevance              # 0 to 4
-  query: query_id                # rows are ranked within it; they stay together in the split
+  query: query_id                # rows are ranked within each query, and the split never divides a query
   key: result_id
 checks:
   - {not_null: [result_id, query_id, relevance]}
@@ -24,14 +24,14 @@ checks:
   - {row_count: {min: 1000}}
 split: {by: random, test: 0.2, validation: 0.1}
 features:
-  - drop: shelf                  # where it lay in the storehouse
+  - drop: shelf                  # the warehouse location, which does not affect relevance
 train:
   algorithm: gradient_boosting
   objective: lambdarank
   trees: 300
   max_leaves: 31
   learning_rate: 0.1
-  early_stopping: {rounds: 30}   # by 1 − NDCG@10 of the validation queries
+  early_stopping: {rounds: 30}   # stops on the NDCG@10 of the validation queries
 evaluate:
   metrics: [ndcg@1, ndcg@5, ndcg@10, ndcg, map@10, mrr, recall@10]
   limits:

@@ -1,8 +1,8 @@
-# How far until a delivery van's drive belt is replaced? Least squares on what its sensors said during the last hours.
+# Predicts the remaining life of a van's drive belt with linear regression on recent sensor readings.
 #
-#   sheaf demo vehicle-sensors                     makes the data and runs this job, in one command
+#   sheaf demo vehicle-sensors                     generates the data and runs this job
 #
-# or step by step, in this folder:
+# or step by step, in this directory:
 #
 #   sheaf data generate vehicle-sensors --rows 500000 --seed 7 --out data
 #   sheaf run job.yaml
@@ -10,12 +10,12 @@ version: 1
 name: vehicle-sensors
 seed: 7
 params:
-  data: data                     # another folder: --set data=PATH
+  data: data                     # override with --set data=PATH
 tables:
   readings: $data/readings/
   vehicles: $data/vehicles/      # CSV; the others are Parquet
   maintenance: $data/maintenance/
-  signals:                       # each reading with the four hours before it: twelve readings
+  signals:                       # window aggregates, mostly over the last twelve readings (four hours)
     sql: |
       SELECT
         reading_id, vehicle_id, at, odometer_km, speed_kmh, rpm, ambient_c,
@@ -35,7 +35,7 @@ tables:
       WINDOW
         in_order AS (PARTITION BY vehicle_id ORDER BY at, reading_id),
         recent AS (PARTITION BY vehicle_id ORDER BY at, reading_id ROWS BETWEEN 11 PRECEDING AND CURRENT ROW)
-  belts:                         # each drive belt from the day that it is fitted to the day that it is replaced
+  belts:                         # one row per drive belt, from installation to replacement
     sql: |
       SELECT
         vehicle_id,
@@ -45,7 +45,7 @@ tables:
         lead(odometer_km) OVER (PARTITION BY vehicle_id ORDER BY at, event_id) AS replaced_km
       FROM maintenance
       WHERE work = 'drive_belt'
-  belt_readings:                 # each reading with its van and the belt that ran then; the last belt's end is not known
+  belt_readings:                 # joins each reading to its van and belt; the current belt has no label yet
     sql: |
       SELECT
         s.*,
@@ -64,13 +64,13 @@ columns:
   key: reading_id
   time: at
   group: vehicle_id
-  ignore: odometer_km            # says how old a van is, not how worn its belt
+  ignore: odometer_km            # measures the van's age, not the wear of its belt
 checks:
   - {not_null: [reading_id, vehicle_id, at, remaining_km, belt_km]}
   - {unique: reading_id}
   - {range: {columns: [remaining_km, belt_km], min: 0, max: 60000}}
   - {range: {columns: voltage_recent, min: 9, max: 16}, severity: warn}
-split: {by: column, column: part}   # whole vans: a model is only worth something on vans that it has never seen
+split: {by: column, column: part}   # splits by van, so that the model is tested on unseen vans
 features:                        # fitted on training rows only
   - impute:
       columns: [vibration_recent, vibration_spread, coolant_recent, coolant_highest, voltage_recent, speed_change, km_last_shift]
@@ -85,7 +85,7 @@ evaluate:
   limits:
     test.r2: {min: 0.6}
 publish: {model: vehicle-sensors, alias: candidate}
-predict:                         # the belts that run now: their end is what nobody knows yet
+predict:                         # scores the belts that are still in use
   from: belt_readings
   where: remaining_km IS NULL
   keep: [vehicle_id, at]
